@@ -7,7 +7,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +28,8 @@ from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError
 from flowlog.logs import relay, say
-from flowlog.web.server import listen, parse_http
+from flowlog.ports import free_port
+from flowlog.web.server import WebServer, listen, parse_http
 
 from . import options
 from .apps import AppTarget, parse_target
@@ -36,6 +37,7 @@ from .commands import ProcessCommand
 from .exits import ExitCode
 from .http_options import allow_host_option, console_option
 
+REGISTRY_PORT: Final = 8081
 RESCAN_MS: Final = 1_000
 
 
@@ -149,7 +151,7 @@ def command(
     broker_http: str | None,
     no_reload: bool,
 ) -> int:
-    """Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.
+    """Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.
 
     Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
@@ -182,10 +184,11 @@ def _run(session: DevSession, app: str | None, target: AppTarget | None, *, relo
             stack.enter_context(session)
         except KeyboardInterrupt:
             return ExitCode.INTERRUPTED
+        session.registry = _serve_registry(session.bootstrap, stack)
         source = target.source() if target is not None and reload else None
         if app is not None:
             session.start_worker(app)
-        _say(start_box(session, app=app, watched=source))
+        _say(start_box(session, app=app, watched=source, scheme=options.current().http().scheme))
         if source is not None:
             stack.enter_context(Watcher(source, session.events))
         try:
@@ -194,6 +197,22 @@ def _run(session: DevSession, app: str | None, target: AppTarget | None, *, relo
             _second_stop_kills(session)
         _say("stopping")
     return exit_code
+
+
+def _serve_registry(bootstrap: str, stack: ExitStack) -> str:
+    """Serve the schema registry from this process. Returns its URL."""
+    from flowlog.client.cluster import Cluster
+    from flowlog.client.settings import ClientSettings
+    from flowlog.config.sections import HttpSettings
+    from flowlog.registry.server.routes import RegistryApp
+    from flowlog.registry.server.store import Store
+
+    store = stack.enter_context(closing(Store(Cluster(ClientSettings(bootstrap=bootstrap)))))
+    # It has no login, like the broker that it stores its schemas in.
+    server = WebServer(f"127.0.0.1:{free_port(REGISTRY_PORT)}", access=HttpSettings())
+    stack.callback(server.stop)
+    server.start(RegistryApp(store))
+    return server.url
 
 
 class DevLoop:
@@ -246,15 +265,19 @@ class DevLoop:
         return None
 
 
-def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> str:
+def start_box(
+    session: DevSession, *, app: str | None, watched: Path | None, scheme: str = "http"
+) -> str:
     """What runs where, and three commands to try."""
     kept = "temporary, deleted at the end" if session.is_temporary else "kept"
     rows = [("kafka", session.bootstrap), ("data", f"{session.data_dir} ({kept})")]
+    if session.registry:
+        rows.append(("registry", session.registry))
     rows += [("http", url) for url in sorted(session.broker_urls)]
     if app is not None:
         folder = watched if watched is None or watched.is_dir() else watched.parent
         rows.append(("app", app))
-        rows.append(("queries", f"http://{session.http}/v1/tables"))
+        rows.append(("queries", f"{scheme}://{session.http}/v1/tables"))
         rows.append(("reload", f"on, watching {folder}" if folder is not None else "off"))
     else:
         rows.append(("app", "none; flowlog dev APP runs one beside the broker"))

@@ -11,7 +11,8 @@ from flowlog.acls import Acl, AclFilter
 from flowlog.wire import messages
 
 from .cluster_admin import ClusterAdmin
-from .errors import NOT_ALLOWED, ClientError
+from .errors import ClientError
+from .permissions import Permission
 from .settings import Address
 from .wire_client import check
 
@@ -108,10 +109,4 @@ def _check(outcome: Any, action: str, *, needs: str) -> None:
             code="NO_AUTHORIZER",
             hint="set authorizer.class.name and super.users on every broker",
         )
-    if outcome.error_code == ErrorCode.cluster_authorization_failed:
-        raise ClientError(
-            f"cannot {action}: not allowed",
-            code=NOT_ALLOWED,
-            hint=f"log in as a super user, or as one with {needs} on the cluster",
-        )
-    check(outcome.error_code, action, outcome.error_message)
+    check(outcome.error_code, action, outcome.error_message, needs=[Permission(needs, "cluster")])

@@ -8,9 +8,9 @@ lose, `restart` starts again from the last commit.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
-from typing import Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import attach, detach
@@ -19,6 +19,7 @@ from flowlog.streams.connection.commands import HistoryEntry, Outcome
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.dead_letters import Letter
+from flowlog.streams.decorators import TopicTable
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.event_sourcing import Aggregate
@@ -27,14 +28,17 @@ from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runtime.memory.letters import MemoryLetters
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.queries.texts import Time
-from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
+from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topics import Topic
+
+if TYPE_CHECKING:
+    from flowlog.streams.app import App
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -54,7 +58,7 @@ class TopologyTestDriver:
 
     def __init__(
         self,
-        app: RunnableApp,
+        app: App,
         *,
         partitions: int = 1,
         now_ms: int = START_MS,
@@ -66,10 +70,13 @@ class TopologyTestDriver:
         self._worker = LockstepWorker(topology, partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
         self._last: tuple[str, OutRow, int] | None = None
+        self._stack = ExitStack()
+        self._schemas = MemoryRegistry()
         self._holds = False
         self._waits = False
 
     def __enter__(self) -> Self:
+        self._stack.enter_context(self._app._registry.in_memory(self._schemas))
         self._worker.start()
         self._attach()
         has_cron = any(isinstance(node, CronNode) for _, node in self._worker.topology.stores())
@@ -81,6 +88,7 @@ class TopologyTestDriver:
     def __exit__(self, *_: object) -> None:
         self._detach()
         self._worker.crash()
+        self._stack.close()
 
     # Records
 
@@ -350,7 +358,7 @@ class TopologyTestDriver:
             self._worker.commit()
         self._work()
 
-    def deploy(self, app: RunnableApp, *, resources: Fakes | None = None) -> None:
+    def deploy(self, app: App, *, resources: Fakes | None = None) -> None:
         """Go on with changed code, on the same topics and state. Its backfills run before it returns.
 
         From then on, use the topics and tables of the new app.
@@ -368,6 +376,7 @@ class TopologyTestDriver:
                 f"{topology.app} does not have the state of {self._worker.topology.app}",
                 hint="keep the app's name and version",
             )
+        self._stack.enter_context(app._registry.in_memory(self._schemas))
         self._worker.deploy(topology)
         self._detach()
         self._app = app
@@ -411,6 +420,8 @@ class TopologyTestDriver:
 
 
 def _topic_of(table: Table[K, V] | GlobalTable[K, V]) -> Topic[K, V]:
+    if isinstance(table, TopicTable):
+        return table._topic
     node = table._as_node()
     if not isinstance(node, TableSourceNode | GlobalTableNode):
         raise ConfigError(
