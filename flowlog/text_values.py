@@ -188,3 +188,8 @@ def format_time(timestamp_ms: int) -> str:
         return str(timestamp_ms)
     moment = datetime.fromtimestamp(timestamp_ms // 1000, UTC)
     return moment.strftime("%Y-%m-%dT%H:%M:%S.") + f"{timestamp_ms % 1000:03d}Z"
+
+
+def plural(count: int, noun: str) -> str:
+    """`1 record`, `3 records`."""
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"

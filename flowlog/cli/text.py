@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from flowlog.logs import escaped, shortened
+from flowlog.text_values import plural as plural
 
 _COUNT_UNITS: Final = ("", "k", "M", "G", "T")
 _SIZE_UNITS: Final = ("B", "kB", "MB", "GB", "TB")
@@ -82,11 +83,6 @@ def _indented_json(document: object) -> str:
 def bytes_as_text(data: bytes | None) -> str:
     """Decode as UTF-8, with invalid bytes as \\xNN; "" for None."""
     return "" if data is None else data.decode("utf-8", "backslashreplace")
-
-
-def plural(count: int, noun: str) -> str:
-    """`1 record`, `3 records`."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def _scaled(number: float, units: tuple[str, ...]) -> str:

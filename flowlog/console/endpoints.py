@@ -9,9 +9,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import ip_address
 from typing import Annotated, Any, Final, TypeVar, get_origin, get_type_hints
 
 import anyio
@@ -22,6 +20,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.ports import is_loopback
 from flowlog.web.events import KEEP_ALIVE, event, event_response
 
 from .context import Context
@@ -131,9 +130,7 @@ class Endpoints:
         if any(name in request.headers for name in _FORWARDED):
             return False
         host = request.url.hostname or ""
-        with suppress(ValueError):
-            return ip_address(host).is_loopback
-        return host == "localhost" or host.endswith(".localhost")
+        return is_loopback(host) or host.endswith(".localhost")
 
     async def _run(self, call: Callable[[], T], timeout_s: float | None = TIME_LIMIT_S) -> T:
         with anyio.move_on_after(timeout_s):

@@ -9,7 +9,7 @@ from pathlib import Path
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.groups import alter_offsets
+from flowlog.client.groups import alter_offsets, committed_offsets
 from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord
@@ -17,6 +17,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
+from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.e2e.zombies.raw_producer import RawProducer
 
@@ -73,11 +74,17 @@ def running_shop(folder):
         worker.start()
         customers.start()
         try:
+            wait_until(lambda: _has_committed(cluster, worker), what="committed", deadline_s=90)
             yield cluster, worker
         finally:
             stop.set()
             customers.join()
             worker.stop()
+
+
+def _has_committed(cluster, worker):
+    worker.running()
+    return len(committed_offsets(cluster, "shop")) == 2
 
 
 def _keep_ordering(cluster, stop):

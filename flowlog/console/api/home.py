@@ -8,6 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from flowlog.client.cluster_admin import Problem
 from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.text_values import plural
 
 from ..context import Context
 from ..sample import GroupSample, Sample
@@ -76,7 +77,7 @@ def _verdict(sample: Sample, findings: Sequence[Finding]) -> str:
 
 
 def _are(count: int, noun: str) -> str:
-    return f"is 1 {noun}" if count == 1 else f"are {count:,} {noun}s"
+    return f"{'is' if count == 1 else 'are'} {plural(count, noun)}"
 
 
 def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:

@@ -12,6 +12,7 @@ from flowlog.streams.dead_letters import Letter, select
 from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.admin.letters import AppLetters
 from flowlog.streams.topology.names import dlq_topic
+from flowlog.text_values import plural
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged
@@ -113,7 +114,7 @@ def _plan_row(letter: Letter) -> dict[str, str]:
 
 
 def _count(letters: list[Letter]) -> str:
-    return f"{len(letters):,} dead letter{'s' * (len(letters) != 1)}"
+    return plural(len(letters), "dead letter")
 
 
 def _outcome(letters: list[Letter]) -> str:

@@ -27,6 +27,7 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.topics import describe_topic
 from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.text_values import plural
 from flowlog.web.events import event
 
 from ..context import Context
@@ -167,7 +168,11 @@ def produce(
             raise delivery.error
         return f"Wrote the record to partition {delivery.partition} at offset {delivery.offset}."
 
-    what = "a tombstone" if record.value is None else f"a record of {len(record.value):,} bytes"
+    what = (
+        "a tombstone"
+        if record.value is None
+        else f"a record of {plural(len(record.value), 'byte')}"
+    )
     return Change(f"This writes {what} to {topic}.", _command(context, topic, record), apply)
 
 

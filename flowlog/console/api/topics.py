@@ -17,6 +17,7 @@ from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
 from flowlog.errors import FlowlogError
 from flowlog.streams.topology.names import RESET_SUFFIX, dlq_topic, name_and_version
+from flowlog.text_values import plural
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged
@@ -167,11 +168,11 @@ def create(
 def delete(context: Context, name: Name) -> Change:
     ranges = [one.range for one in admin.describe_deletable(context.cluster, name).partitions]
     count = sum(one.record_count for one in ranges if one)
-    records = f"up to {count:,}" if all(ranges) else "an unknown number of"
+    records = f"up to {plural(count, 'record')}" if all(ranges) else "its records"
 
     def apply() -> str:
         admin.delete_topic(context.cluster, name)
         return f"Deleted the topic {name}."
 
-    summary = f"This deletes the topic {name} with {records} records. It cannot be undone."
+    summary = f"This deletes the topic {name} with {records}. It cannot be undone."
     return Change(summary, context.command("topics delete", name), apply)

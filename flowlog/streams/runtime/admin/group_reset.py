@@ -16,6 +16,7 @@ from flowlog.streams.runtime.kafka.positions import (
     committed_positions,
     unread_partitions,
 )
+from flowlog.text_values import plural
 
 
 def plan_group_reset(
@@ -42,7 +43,7 @@ def effect_of(cluster: Cluster, plan: Sequence[OffsetMove]) -> str:
     changes = [move.new - max(move.current or 0, starts[move.partition]) for move in plan]
     skipped = sum(change for change in changes if change > 0)
     repeated = -sum(change for change in changes if change < 0)
-    return f"skips up to {skipped:,} record{'s' * (skipped != 1)} and repeats up to {repeated:,}"
+    return f"skips up to {plural(skipped, 'record')} and repeats up to {repeated:,}"
 
 
 def refuse_app(cluster: Cluster, group: str) -> None:

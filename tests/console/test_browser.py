@@ -1,0 +1,360 @@
+"""Every page in Chromium, at two widths, through a real broker and a worker's own port."""
+
+import json
+import re
+from contextlib import contextmanager
+from urllib.parse import quote
+from uuid import uuid4
+
+import pytest
+from playwright.sync_api import expect
+
+from flowlog.client.groups import committed_offsets
+from flowlog.client.offsets import Partition, last_stable_offsets
+from flowlog.client.records import OutgoingRecord
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, create_topic
+from flowlog.console.mount import serving
+from flowlog.ports import free_port
+from tests.console.chromium import chromium
+from tests.console.world import (
+    LARGE_NUMBER,
+    MARKUP,
+    ODD_NAME,
+    commit,
+    leave_hanging,
+    running_shop,
+    write,
+)
+
+pytestmark = [pytest.mark.e2e, pytest.mark.browser]
+
+WAIT_MS = 25_000
+ODD = quote(ODD_NAME, safe="")
+WIDE, PHONE = (1280, "light"), (390, "dark")
+both_widths = pytest.mark.parametrize("tab", [WIDE, PHONE], indirect=True, ids=["wide", "phone"])
+
+PAGES = {
+    "": ["Every partition is available", f"negative price: {MARKUP}", ODD_NAME, "Throughput"],
+    "apps": ["shop", "running"],
+    "apps/shop": ["check-fraud", "invoices", "Steps"],
+    "apps/shop?tab=tasks": ["Waits for"],
+    "apps/shop?tab=workers": ["127.0.0.1:"],
+    "apps/shop?tab=lag": ["Oldest unread record"],
+    "apps/shop?tab=errors": [f"ValueError: negative price: {MARKUP}"],
+    "apps/shop?tab=letters": [f"ValueError: negative price: {MARKUP}"],
+    "tables": ["spent", "recent"],
+    "tables/shop/spent": [ODD_NAME, str(LARGE_NUMBER)],
+    f"tables/shop/spent?tab=key&key={ODD}": [str(LARGE_NUMBER), "partition"],
+    "tables/shop/recent?tab=key&key=customer-1": ["By window", "Window start"],
+    "tables/shop/spent?tab=changes": ["Following", "customer-"],
+    "topics": ["orders", "kB"],
+    "topics?search=nothing": ["No topic matches"],
+    "topics/orders?from=oldest": [ODD_NAME, str(LARGE_NUMBER)],
+    "topics/orders?from=live": ["Following", "customer-"],
+    "topics/orders?tab=partitions": ["Throughput", "kB"],
+    "topics/orders?tab=groups": [ODD_NAME, "shop"],
+    "topics/orders?tab=settings": ["retention.ms"],
+    "topics/shop-dlq?tab=letters": [MARKUP],
+    "groups": [ODD_NAME, "shop"],
+    f"groups/{ODD}": [ODD_NAME, "Oldest unread record", "No members"],
+    "brokers": ["Broker 1", "Metadata quorum", "leader"],
+    "brokers?tab=replicas": ["orders"],
+    "brokers/1?tab=settings": ["Data directories", "num.partitions"],
+    "transactions": ["shop-"],
+    "transactions?tab=hanging": ["No transaction hangs"],
+    "no/such/page": ["There is no such page"],
+}
+"""What each page must show, as text."""
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    with running_shop(tmp_path_factory.mktemp("shop")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def cluster(shop):
+    return shop[0]
+
+
+@pytest.fixture(scope="module")
+def browser():
+    expect.set_options(timeout=WAIT_MS)
+    with chromium() as started:
+        yield started
+
+
+class Tab:
+    """A browser tab that notes every error, alert, and request to another server."""
+
+    def __init__(self, page, url):
+        self.page, self.url, self.complaints = page, url, []
+        page.set_default_timeout(WAIT_MS)
+        page.on("console", lambda message: self.complaints.append(message.text))
+        page.on("pageerror", lambda error: self.complaints.append(str(error)))
+        page.on("dialog", lambda alert: self.complaints.append(f"alert {alert.message}"))
+        page.on("request", self._check_server)
+
+    def _check_server(self, request):
+        if not request.url.removeprefix("blob:").startswith(self.url):
+            self.complaints.append(request.url)
+
+    def open(self, place):
+        self.page.goto(f"{self.url}/#/{place}")
+
+    def shows(self, *texts, within="main"):
+        for text in texts:
+            expect(self.page.locator(within)).to_contain_text(text, use_inner_text=True)
+        assert self.page.locator("main img").count() == 0, "text has become markup"
+        assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+    def press(self, name):
+        dialog = self.page.locator("dialog")
+        scope = dialog if dialog.count() else self.page
+        scope.get_by_role("button", name=name, exact=True).first.click()
+
+    def fill(self, label, text):
+        self.page.locator("dialog").get_by_label(label).first.fill(text)
+
+    def confirm(self, verb, command, outcome):
+        self.shows(command, within="dialog")
+        self.press(verb)
+        self.shows(outcome, within=".toasts")
+
+    def was_refused(self):
+        """Chromium logs each response with an error status."""
+        assert any("status of" in text for text in self.complaints)
+        self.complaints[:] = [text for text in self.complaints if "status of" not in text]
+
+
+@contextmanager
+def new_tab(browser, url, width, theme):
+    size = {"width": width, "height": 800}
+    with browser.new_context(viewport=size, color_scheme=theme, reduced_motion="reduce") as tabs:
+        tab = Tab(tabs.new_page(), url)
+        yield tab
+        assert tab.complaints == []
+
+
+@pytest.fixture
+def tab(request, browser, shop):
+    with new_tab(browser, f"http://{shop[1].http}", *getattr(request, "param", WIDE)) as opened:
+        yield opened
+
+
+@pytest.fixture
+def topic(cluster):
+    name = f"t.{uuid4().hex}"
+    create_topic(cluster, NewTopic(name, 1))
+    return name
+
+
+@both_widths
+def test_every_page_shows_its_data_as_text_and_fits_the_screen(tab):
+    for place, texts in PAGES.items():
+        tab.open(place)
+        tab.shows(*texts)
+        if tab.page.locator("tr.opens").count():
+            tab.press("Details")
+            expect(tab.page.locator("tr.detail")).to_be_visible()
+            tab.shows()
+
+
+@both_widths
+def test_the_slow_step_among_five_is_named(tab):
+    tab.open("apps/shop")
+    expect(tab.page.locator(".busiest-step")).to_have_text("check-fraud")
+    expect(tab.page.locator(".node.busiest")).to_contain_text("check-fraud")
+    expect(tab.page.locator(".node.step")).to_have_count(7)
+
+
+def test_an_error_leads_to_its_record_whose_key_value_and_header_stay_text(tab):
+    tab.open("apps/shop?tab=errors")
+    tab.press("Details")
+    tab.page.get_by_role("link", name=re.compile(r"^orders-\d@\d+$")).click()
+    tab.shows("Partition", "offset", f'"note": "{MARKUP}"')
+    expect(tab.page.locator(".value pre").first).to_have_text(MARKUP)
+    expect(tab.page.locator("td")).to_have_text([MARKUP, MARKUP])
+
+
+def test_odd_names_and_keys_work_in_links(tab):
+    tab.open("groups")
+    tab.page.get_by_role("link", name=ODD_NAME).click()
+    tab.page.reload()
+    expect(tab.page.locator("h1")).to_have_text(ODD_NAME)
+    tab.shows("orders")
+    tab.open("tables/shop/spent")
+    tab.page.get_by_role("link", name=ODD_NAME).click()
+    expect(tab.page.locator(".value pre")).to_have_text(str(LARGE_NUMBER))
+
+
+def test_json_keeps_its_numbers_and_the_order_of_its_names(tab):
+    tab.open("no/such/page")
+    text = f'{{"2":{LARGE_NUMBER},"1":[1.10,1e400,NaN,{{}}],"value":"\\",[","2":[]}}'
+    shown, rows = tab.page.evaluate(
+        """async (text) => {
+            const { layOut, parseRows } = await import("/console/lib/json.js");
+            const shown = layOut(text, { indented: true }).map(([, piece]) => piece).join("");
+            return [shown, parseRows(`[{"key":"value","value":${text}},{"value":null,"end":1}]`)];
+        }""",
+        text,
+    )
+    assert shown == (
+        f'{{\n  "2": {LARGE_NUMBER},\n  "1": [\n    1.10,\n    1e400,\n    NaN,\n    {{}}\n  ],\n'
+        '  "value": "\\",[",\n  "2": []\n}'
+    )
+    assert rows == [{"key": "value", "value": text}, {"value": "null", "end": 1}]
+
+
+@both_widths
+def test_a_topic_is_created_written_to_and_deleted(tab, cluster):
+    name = f"new.{uuid4().hex}"
+    tab.open("topics")
+    tab.press("Create topic")
+    tab.fill("Name", name)
+    tab.press("Review")
+    tab.confirm("Create", f"flowlog topics create {name}", "Created")
+    tab.page.get_by_role("link", name=name).click()
+    tab.shows("No records here")
+
+    tab.press("Produce")
+    tab.fill("Key", MARKUP)
+    tab.fill("Value", f'{{"id": {LARGE_NUMBER}}}')
+    tab.press("Review")
+    tab.confirm("Produce", f"| flowlog produce {name}", "at offset 0")
+    tab.shows(MARKUP, str(LARGE_NUMBER))
+
+    tab.press("Delete")
+    tab.shows("up to 1 record", within="dialog")
+    expect(tab.page.locator("dialog .danger")).to_be_disabled()
+    tab.fill(f"Type {name}", name)
+    tab.confirm("Delete", f"flowlog topics delete {name}", "Deleted")
+    expect(tab.page.locator("h1")).to_have_text("Topics")
+    assert name not in cluster.topic_names()
+
+
+def test_a_copy_and_a_download_keep_every_byte(tab, cluster, topic):
+    value = "a\r\n" + "é" * 3000
+    write(cluster, topic, OutgoingRecord(b"\xff", value.encode(), (("a=b", None),)))
+    tab.open(f"topics/{topic}")
+    tab.press("Details")
+    tab.press("Produce a copy")
+    tab.press("Review")
+    tab.confirm("Produce", "key_base64", "at offset 1")
+    tab.press("Refresh")
+    tab.shows("2 records")
+    with tab.page.expect_download() as download:
+        tab.press("Download as JSON lines")
+    lines = [json.loads(line) for line in download.value.path().read_bytes().splitlines()]
+    expected = "/w==", value, [{"name": "a=b", "value": None}]
+    assert [(one["key_base64"], one["value"], one["headers"]) for one in lines] == [expected] * 2
+
+
+def test_a_tail_that_was_paused_goes_on_without_a_gap(tab, cluster, topic):
+    tab.open(f"topics/{topic}?from=live")
+    tab.shows("Following")
+    tab.press("Pause")
+    tab.shows("Paused")
+    write(cluster, topic, OutgoingRecord(None, b"meanwhile"))
+    tab.press("Resume")
+    tab.shows("meanwhile")
+
+
+@both_widths
+def test_offsets_are_reset_after_their_plan(tab, cluster, topic):
+    group = f"{MARKUP}/{topic}"
+    write(cluster, topic, *[OutgoingRecord(None, b"x")] * 5)
+    commit(cluster, group, topic, 4)
+    tab.open(f"groups/{quote(group, safe='')}")
+    tab.press("Reset offsets")
+    tab.page.get_by_label("Move to").select_option("shift")
+    tab.fill("Offsets; negative", "-3")
+    tab.press("Review")
+    expect(tab.page.locator("dialog td")).to_have_text([topic, "0", "4", "1"])
+    assert committed_offsets(cluster, group) == {Partition(topic, 0): 4}
+    tab.confirm("Reset", f"flowlog groups reset '{group}' --to -3 --execute", "Reset")
+    assert committed_offsets(cluster, group) == {Partition(topic, 0): 1}
+
+
+@both_widths
+@pytest.mark.parametrize(("verb", "state"), [("Replay", "replayed"), ("Drop", "dropped")])
+def test_a_dead_letter_is_replayed_or_dropped(tab, verb, state):
+    tab.open("apps/shop?tab=letters&settled=true")
+    box = tab.page.get_by_label(re.compile(r"^Choose \d")).last
+    letter = box.get_attribute("aria-label").removeprefix("Choose ")
+    box.check()
+    tab.press(verb)
+    tab.confirm(verb, f"flowlog dlq {verb.lower()} shop {letter} -b", "1 dead letter")
+    row = tab.page.get_by_role("row").filter(has=tab.page.get_by_text(letter, exact=True))
+    expect(row).to_contain_text(re.compile(f"{state}|waiting"))
+
+
+@both_widths
+def test_a_hanging_transaction_is_aborted(tab, cluster, topic):
+    leave_hanging(cluster, topic)
+    tab.open("transactions?tab=hanging&idle=0")
+    tab.press("Abort")
+    tab.fill(f"Type {topic}", topic)
+    tab.confirm("Abort", f"flowlog txn abort {topic} 0 0", "Aborted")
+    tab.shows("No transaction hangs")
+    assert last_stable_offsets(cluster, [Partition(topic, 0)]) == {Partition(topic, 0): 2}
+
+
+def test_the_keyboard_is_enough(tab):
+    page, keys = tab.page, tab.page.keyboard
+    tab.open("")
+    tab.shows("Throughput")
+    keys.type("gt")
+    expect(page.locator("h1")).to_be_focused()
+    keys.type("/invoic")
+    expect(page.locator("tbody tr")).to_have_count(1)
+    for _ in range(5):  # The checkbox, three headings that sort, and the link.
+        keys.press("Tab")
+    keys.press("Enter")
+    expect(page.locator("h1")).to_have_text("invoices")
+    expect(page.locator("h1")).to_be_focused()
+    tab.shows("Partitions")
+    keys.press("Tab")
+    keys.press("Enter")
+    expect(page.locator("dialog input")).to_be_focused()
+    keys.press("Escape")
+    expect(page.get_by_role("button", name="Delete")).to_be_focused()
+    keys.type("?")
+    tab.shows("Keyboard shortcuts", within="dialog")
+
+
+def test_the_chosen_theme_is_kept(tab):
+    tab.open("")
+    expect(tab.page.locator("body")).to_have_css("background-color", "rgb(246, 247, 249)")
+    tab.press("Switch the theme")
+    tab.page.reload()
+    expect(tab.page.locator("body")).to_have_css("background-color", "rgb(13, 17, 23)")
+
+
+def test_a_read_only_console_finds_the_app_and_shows_the_command(browser, cluster, topic):
+    with (
+        serving(cluster.settings, "127.0.0.1:0", mode="read-only") as url,
+        new_tab(browser, url, *WIDE) as tab,
+    ):
+        tab.open("tables/shop/spent")
+        tab.shows(str(LARGE_NUMBER))
+        tab.open(f"topics/{topic}")
+        tab.press("Delete")
+        tab.shows(f"flowlog topics delete {topic}", "read-only", within="dialog")
+        expect(tab.page.locator("dialog .danger")).to_be_disabled()
+
+
+def test_every_page_says_that_the_cluster_is_away(browser):
+    with (
+        serving(ClientSettings(f"127.0.0.1:{free_port()}"), "127.0.0.1:0", mode="auto") as url,
+        new_tab(browser, url, *PHONE) as tab,
+    ):
+        for place in dict.fromkeys(place.partition("?")[0] for place in list(PAGES)[:-1]):
+            tab.open("no/such/page")
+            tab.shows("There is no such page")
+            tab.open(place)
+            tab.shows("Cannot connect to 127.0.0.1", "Try again")
+        tab.shows("Not connected", within="aside")
+        tab.was_refused()
