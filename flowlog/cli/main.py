@@ -57,11 +57,16 @@ COMMANDS: Final = {
     ),
     "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
+    "users": ("flowlog.cli.users", "List, add and remove SCRAM users, and change their passwords."),
     "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs; grant an app what it needs."),
     "state": ("flowlog.cli.state", "Query a running app's tables."),
     "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
     "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),
     "topology": ("flowlog.cli.topology", "Show an app's graph without connecting anywhere."),
+    "monitoring": (
+        "flowlog.cli.monitoring.command",
+        "Print alert rules for Prometheus, or a dashboard for Grafana.",
+    ),
     "errors": ("flowlog.cli.errors", "Explain an error code, or list all codes."),
 }
 

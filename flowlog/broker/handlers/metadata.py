@@ -10,6 +10,7 @@ Source: MetadataRequest.json in apache/kafka.
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from functools import partial
 from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
@@ -27,6 +28,7 @@ from flowlog.wire import messages
 
 API_KEY: Final = 3
 VERSIONS: Final = (0, 13)
+LISTENER_NOT_FOUND_SINCE: Final = 6
 BY_ID_SINCE: Final = 12
 
 
@@ -102,8 +104,14 @@ def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
     image = context.services.metadata
     requested = request.topics
     operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NOT_REQUESTED
+    unreachable = {
+        one.node_id for one in image.live_brokers() if not context.address_of(one.node_id)
+    }
+    row_of = partial(
+        _topic_row, operations=operations, unreachable=unreachable, version=context.version
+    )
     if requested is None or (context.version == 0 and not requested):
-        return [_topic_row(topic, operations) for topic in image.topics.values()]
+        return [row_of(topic) for topic in image.topics.values()]
     rows = []
     # Deduplicate: some topics have thousands of partitions.
     for wanted in {(topic.topic_id, topic.name): topic for topic in requested}.values():
@@ -114,7 +122,7 @@ def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
             topic = image.topic(wanted.name or "")
             error = refused.get(wanted.name, _unknown(wanted.name or ""))
         rows.append(
-            _topic_row(topic, operations)
+            row_of(topic)
             if topic is not None
             else messages.metadata.MetadataResponseTopic(
                 error_code=error, name=wanted.name, topic_id=wanted.topic_id
@@ -131,24 +139,31 @@ def _unknown(name: str) -> ErrorCode:
     return ErrorCode.unknown_topic_or_partition
 
 
-def _topic_row(topic: TopicImage, operations: int) -> Any:
+def _topic_row(topic: TopicImage, *, operations: int, unreachable: set[int], version: int) -> Any:
+    """`unreachable`: the brokers that lack the client's listener."""
     m = messages.metadata
+    rows = tuple(
+        m.MetadataResponsePartition(
+            error_code=ErrorCode.none
+            if partition.leader != NO_LEADER
+            else ErrorCode.leader_not_available,
+            partition_index=partition.index,
+            leader_id=partition.leader,
+            leader_epoch=partition.leader_epoch,
+            replica_nodes=partition.replicas,
+            isr_nodes=partition.isr,
+        )
+        for partition in topic.partitions
+    )
+    for row in rows if unreachable else ():
+        if row.leader_id in unreachable:
+            is_known = version >= LISTENER_NOT_FOUND_SINCE
+            error = ErrorCode.listener_not_found if is_known else ErrorCode.leader_not_available
+            row.leader_id, row.error_code = NO_LEADER, error
     return m.MetadataResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,
         is_internal=topic.name in INTERNAL_TOPICS,
         topic_authorized_operations=operations,
-        partitions=tuple(
-            m.MetadataResponsePartition(
-                error_code=ErrorCode.none
-                if partition.leader != NO_LEADER
-                else ErrorCode.leader_not_available,
-                partition_index=partition.index,
-                leader_id=partition.leader,
-                leader_epoch=partition.leader_epoch,
-                replica_nodes=partition.replicas,
-                isr_nodes=partition.isr,
-            )
-            for partition in topic.partitions
-        ),
+        partitions=rows,
     )
