@@ -6,18 +6,19 @@ import _thread
 import signal
 import tempfile
 import threading
+import time
 from typing import IO
 
 import click
 
 from flowlog.cli.processes.children import ChildExited
 from flowlog.cli.processes.session import DevSession, wait_event
+from flowlog.console.mount import chosen_mode
 from flowlog.errors import FlowlogError
 from flowlog.logs import text_lines
 
 from . import options
 from .commands import ProcessCommand
-from .exits import ExitCode
 
 APP = "flowlog.demo.flights:app"
 
@@ -42,11 +43,12 @@ APP = "flowlog.demo.flights:app"
     default=0,
     help="The broker's port (default: a free one).",
 )
-def command(seconds: float | None, speed: float | None, port: int) -> int:
+@click.option("--stay", is_flag=True, help="Keep the console open afterwards, until Ctrl-C.")
+def command(seconds: float | None, speed: float | None, port: int, stay: bool) -> int:
     """Watch a month of real flights being counted by a Python function.
 
     Starts a broker and a worker with temporary data, replays departures from New York and shows
-    the results live. Ctrl-C stops it.
+    the results live, in the terminal and in the web console. Ctrl-C stops it.
     """
     from flowlog.demo import view
 
@@ -57,15 +59,21 @@ def command(seconds: float | None, speed: float | None, port: int) -> int:
         _Guard(session) as guard,
     ):
         session.start_worker(APP)
-        options.current().note(
-            f"broker on {session.bootstrap}, queries on http://{session.http}/v1/tables"
-        )
+        note, url = options.current().note, f"http://{session.http}"
+        note(f"broker on {session.bootstrap}, queries on {url}/v1/tables")
+        if chosen_mode() != "off":
+            note(f"console at {url}/#/apps/flights{'' if stay else '  (--stay keeps it open)'}")
+        exit_code = 0
         try:
-            return int(view.run(session.bootstrap, session.http, seconds=seconds, speed=speed))
+            exit_code = view.run(session.bootstrap, session.http, seconds=seconds, speed=speed)
+            if stay:
+                note(f"still serving {url}; Ctrl-C ends the demo")
+            while stay:
+                time.sleep(0.2)  # The guard's interrupt does not end a wait.
         except KeyboardInterrupt:
-            if guard.ended is None:
-                return ExitCode.OK
-            raise _child_failed(guard.ended, log) from None
+            if guard.ended is not None:
+                raise _child_failed(guard.ended, log) from None
+        return exit_code
 
 
 class _Guard:

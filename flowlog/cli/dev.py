@@ -26,6 +26,7 @@ from flowlog.cli.processes.children import (
 from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
+from flowlog.console.mount import chosen_mode
 from flowlog.errors import FlowlogError
 from flowlog.logs import relay, say
 from flowlog.web.server import listen, parse_http
@@ -251,6 +252,9 @@ def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> 
     kept = "temporary, deleted at the end" if session.is_temporary else "kept"
     rows = [("kafka", session.bootstrap), ("data", f"{session.data_dir} ({kept})")]
     rows += [("http", url) for url in sorted(session.broker_urls)]
+    urls = sorted(session.broker_urls) if app is None else [f"http://{session.http}"]
+    if urls and chosen_mode() != "off":
+        rows.insert(0, ("console", urls[0]))
     if app is not None:
         folder = watched if watched is None or watched.is_dir() else watched.parent
         rows.append(("app", app))

@@ -70,6 +70,12 @@ def test_the_benchmark_of_metrics_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_benchmark_of_the_console_prints_its_table() -> None:
+    assert "| 20 topics: a page of the list |" in _run("benchmarks.console")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_group_commit_benchmark_prints_its_ratio() -> None:
     table = _run("benchmarks.group_commit")
 

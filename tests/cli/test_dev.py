@@ -35,6 +35,7 @@ def test_the_box_says_what_runs_where_and_what_to_try() -> None:
     )
     assert text.splitlines()[1:] == [
         "",
+        "  console  http://127.0.0.1:6066",
         "  kafka    127.0.0.1:9092",
         "  data     data (temporary, deleted at the end)",
         "  app      shop.py",

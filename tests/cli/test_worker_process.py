@@ -162,3 +162,4 @@ def test_the_demo_shows_its_numbers_and_ends_in_time() -> None:
     )
     assert done.returncode == 0, done.stderr
     assert "matches the batch answer" in done.stdout
+    assert "console at http://127.0.0.1:" in done.stderr

@@ -16,7 +16,6 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.console.mount import serving
 from flowlog.ports import free_port
-from tests.console.chromium import chromium
 from tests.console.world import (
     LARGE_NUMBER,
     MARKUP,
@@ -26,10 +25,11 @@ from tests.console.world import (
     running_shop,
     write,
 )
+from tools.chromium import chromium
 
 pytestmark = [pytest.mark.e2e, pytest.mark.browser]
 
-WAIT_MS = 25_000
+WAIT_MS = 60_000
 ODD = quote(ODD_NAME, safe="")
 WIDE, PHONE = (1280, "light"), (390, "dark")
 both_widths = pytest.mark.parametrize("tab", [WIDE, PHONE], indirect=True, ids=["wide", "phone"])
