@@ -59,13 +59,14 @@ def command(seconds: float | None, speed: float | None, port: int, stay: bool) -
         _Guard(session) as guard,
     ):
         session.start_worker(APP)
-        note, url = options.current().note, f"http://{session.http}"
+        note, access = options.current().note, options.current().http()
+        url = f"{access.scheme}://{session.http}"
         note(f"broker on {session.bootstrap}, queries on {url}/v1/tables")
         if chosen_mode() != "off":
             note(f"console at {url}/#/apps/flights{'' if stay else '  (--stay keeps it open)'}")
-        exit_code = 0
+        queries, exit_code = view.Queries(url, access), 0
         try:
-            exit_code = view.run(session.bootstrap, session.http, seconds=seconds, speed=speed)
+            exit_code = view.run(session.bootstrap, queries, seconds=seconds, speed=speed)
             if stay:
                 note(f"still serving {url}; Ctrl-C ends the demo")
             while stay:
