@@ -12,11 +12,10 @@ from http.client import HTTPException, HTTPResponse
 from typing import Final
 
 from flowlog.client.settings import ClientSettings
-from flowlog.errors import FlowlogError
+from flowlog.errors import ConfigError, FlowlogError
 from flowlog.web.client import open_request
 
 ANSWER_BYTES_MAX: Final = 64 << 20
-_CODES: Final = {400: "CONFIG", 404: "NOT_FOUND", 410: "WINDOWS_EXPIRED", 503: "NOT_READY"}
 
 
 @contextmanager
@@ -80,4 +79,13 @@ def _refusal(address: str, response: HTTPResponse) -> FlowlogError:
     with suppress(ValueError, KeyError, TypeError):
         fields = json.loads(response.read(65536))
         message, hint = str(fields["error"]), str(fields.get("hint", ""))
-    return FlowlogError(message, code=_CODES.get(response.status, "BAD_ANSWER"), hint=hint)
+    match response.status:
+        case 400:
+            return ConfigError(message, hint=hint)
+        case 404:
+            return FlowlogError(message, code="NOT_FOUND", hint=hint)
+        case 410:
+            return FlowlogError(message, code="WINDOWS_EXPIRED", hint=hint)
+        case 503:
+            return FlowlogError(message, code="NOT_READY", hint=hint)
+    return FlowlogError(message, code="BAD_ANSWER", hint=hint)

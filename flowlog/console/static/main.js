@@ -26,10 +26,22 @@ const SECTIONS = [
   { id: "", title: "Home", icon: "house", key: "h", pages: { 0: HomePage } },
   { id: "apps", title: "Apps", icon: "workflow", key: "a", pages: { 0: AppsPage, 1: AppPage } },
   { id: "tables", title: "Tables", icon: "table-2", key: "s", pages: { 0: TablesPage, 2: TablePage } },
-  { id: "topics", title: "Topics", icon: "layers", key: "t", pages: { 0: TopicsPage, 1: TopicPage, 3: RecordPage } },
+  {
+    id: "topics",
+    title: "Topics",
+    icon: "layers",
+    key: "t",
+    pages: { 0: TopicsPage, 1: TopicPage, 3: RecordPage },
+  },
   { id: "groups", title: "Groups", icon: "users", key: "g", pages: { 0: GroupsPage, 1: GroupPage } },
   { id: "brokers", title: "Brokers", icon: "server", key: "b", pages: { 0: BrokersPage, 1: BrokerPage } },
-  { id: "transactions", title: "Transactions", icon: "arrow-left-right", key: "x", pages: { 0: TransactionsPage } },
+  {
+    id: "transactions",
+    title: "Transactions",
+    icon: "arrow-left-right",
+    key: "x",
+    pages: { 0: TransactionsPage },
+  },
 ];
 
 function useShortcuts(showHelp) {
@@ -52,7 +64,11 @@ function useShortcuts(showHelp) {
 }
 
 function Help({ onClose }) {
-  const rows = [["Search this page", "/"], ...SECTIONS.map((one) => [one.title, "g", one.key]), ["This list", "?"]];
+  const rows = [
+    ["Search this page", "/"],
+    ...SECTIONS.map((one) => [one.title, "g", one.key]),
+    ["This list", "?"],
+  ];
   return html`<${Dialog} title="Keyboard shortcuts" onClose=${onClose}>
     <dl class="dialog-body shortcuts">
       ${rows.map(([text, ...keys]) => html`<div><dt>${text}</dt><dd>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dd></div>`)}
@@ -62,7 +78,11 @@ function Help({ onClose }) {
 
 function Connection({ status: { data, error } }) {
   const [tone, text] =
-    error || data?.failure ? ["bad", "Not connected"] : data?.is_connected ? ["good", "Connected"] : ["plain", "Connecting"];
+    error || data?.failure
+      ? ["bad", "Not connected"]
+      : data?.is_connected
+        ? ["good", "Connected"]
+        : ["plain", "Connecting"];
   return html`<div class="connection" title=${data?.failure?.error ?? data?.bootstrap}>
     <span class="dot ${tone}" />
     <div>
@@ -83,7 +103,9 @@ function NotFound() {
 
 function Content({ page, names, query }) {
   const [error, reset] = useErrorBoundary((cause) => console.error(cause));
-  return error ? html`<${Failure} error=${error} retry=${reset} />` : html`<${page} names=${names} query=${query} />`;
+  return error
+    ? html`<${Failure} error=${error} retry=${reset} />`
+    : html`<${page} names=${names} query=${query} />`;
 }
 
 function Console() {

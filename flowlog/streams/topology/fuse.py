@@ -256,7 +256,7 @@ class Fuser(CodeWriter):
         if cursor.may_delete and cursor.value and (taker := cut_off_from_deletes(child)):
             warn = partial(log.warning, _SKIPS_DELETES, child.name, taker.name, extra=RARELY)
             self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
-        if not (child.buffers or isinstance(child, SinkNode | JoinInputNode)):
+        if not (child.buffers or child.is_by or isinstance(child, SinkNode | JoinInputNode)):
             self._count(child)
         match child:
             case SinkNode():

@@ -43,12 +43,14 @@ export function Page({ title, parents = [], badges, actions, children }) {
   }, [title]);
   return html`<header class="page-head">
       <div class="page-title">
-        ${parents.length > 0 &&
-        html`<nav class="crumbs" aria-label="Breadcrumbs">
+        ${
+          parents.length > 0 &&
+          html`<nav class="crumbs" aria-label="Breadcrumbs">
           ${parents.map(
             ([text, path]) => html`<a href=${href(path)}>${text}</a><${Icon} name="chevron-right" />`,
           )}
-        </nav>`}
+        </nav>`
+        }
         <div class="row"><h1 tabindex="-1">${title}</h1>${badges}</div>
       </div>
       <div class="row">${actions}</div>
@@ -58,11 +60,13 @@ export function Page({ title, parents = [], badges, actions, children }) {
 
 export function Card({ title, note, actions, children }) {
   return html`<section class="card">
-    ${title &&
-    html`<header class="card-head">
+    ${
+      title &&
+      html`<header class="card-head">
       <h2>${title}${note && html` <span class="note">${note}</span>`}</h2>
       ${actions && html`<div class="row">${actions}</div>`}
-    </header>`}
+    </header>`
+    }
     ${children}
   </section>`;
 }
@@ -70,9 +74,9 @@ export function Card({ title, note, actions, children }) {
 /** `items` are [label, value, tone], or false. */
 export function Stats({ items }) {
   return html`<dl class="stats">
-    ${items.filter(Boolean).map(
-      ([label, value, tone]) => html`<div><dt>${label}</dt><dd class=${tone || ""}>${value}</dd></div>`,
-    )}
+    ${items
+      .filter(Boolean)
+      .map(([label, value, tone]) => html`<div><dt>${label}</dt><dd class=${tone || ""}>${value}</dd></div>`)}
   </dl>`;
 }
 

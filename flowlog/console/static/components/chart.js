@@ -33,10 +33,25 @@ function options(element, width, { series, show, bars }, onCursor) {
     legend: { show: false },
     cursor: { y: false, drag: { x: false }, points: { size: 7 } },
     hooks: { setCursor: [(plot) => onCursor(plot.cursor.idx)] },
-    scales: { x: { range: xRange }, y: { range: (_, low, high) => [Math.min(0, low), Math.max(0, high * 1.15) || 1] } },
+    scales: {
+      x: { range: xRange },
+      y: { range: (_, low, high) => [Math.min(0, low), Math.max(0, high * 1.15) || 1] },
+    },
     axes: [
-      { ...axis, size: 30, space: 100, grid: { show: false }, values: (_, ticks, a, b, step) => ticks.map((t) => axisTime(t, step)) },
-      { ...axis, size: 64, space: 36, grid: { stroke: colour("line"), width: 1 }, values: (_, ticks) => ticks.map(show) },
+      {
+        ...axis,
+        size: 30,
+        space: 100,
+        grid: { show: false },
+        values: (_, ticks, a, b, step) => ticks.map((t) => axisTime(t, step)),
+      },
+      {
+        ...axis,
+        size: 64,
+        space: 36,
+        grid: { stroke: colour("line"), width: 1 },
+        values: (_, ticks) => ticks.map(show),
+      },
     ],
     series: [
       {},
@@ -80,7 +95,8 @@ export function Chart({ times, series, show, bars, empty = "Measuring…" }) {
   return html`<figure class="chart">
     <figcaption>
       ${series.map(
-        (one, number) => html`<span class="series series-${number + 1}">${one.label} <b>${show(one.values[index])}</b></span>`,
+        (one, number) =>
+          html`<span class="series series-${number + 1}">${one.label} <b>${show(one.values[index])}</b></span>`,
       )}
       ${cursor != null && html`<span class="muted">${format.time(times[cursor])}</span>`}
     </figcaption>

@@ -31,7 +31,18 @@ export function Dialog({ title, onClose, isBusy, children }) {
  * children: the fields of a form. Without any, the dialog begins with the question.
  * typed: a name that must be typed to confirm. planColumns: for the rows of the plan.
  */
-export function ChangeDialog({ title, verb, tone = "primary", path, body, typed, planColumns, onDone, onClose, children }) {
+export function ChangeDialog({
+  title,
+  verb,
+  tone = "primary",
+  path,
+  body,
+  typed,
+  planColumns,
+  onDone,
+  onClose,
+  children,
+}) {
   const { status, announce } = useContext(Shell);
   const form = useRef();
   const [{ change, error, isBusy }, setState] = useState({});
@@ -69,18 +80,22 @@ export function ChangeDialog({ title, verb, tone = "primary", path, body, typed,
       <div class="dialog-body">
         <div class="fields" hidden=${Boolean(change) || !children}>${children}</div>
         ${!change && !children && !error && html`<${Loading} />`}
-        ${change &&
-        html`<div class="question stack">
+        ${
+          change &&
+          html`<div class="question stack">
           <p>${change.summary}</p>
           ${planColumns && html`<div class="card plan"><${Table} columns=${planColumns} rows=${change.plan} /></div>`}
           <div class="field"><span>The same on the command line</span><${Command} text=${change.command} /></div>
-          ${!status?.allows_changes
-            ? html`<${Notice} icon="lock">This console is read-only. Run the command to make the change.<//>`
-            : typed &&
-              html`<${Field} label="Type ${typed} to confirm">
+          ${
+            !status?.allows_changes
+              ? html`<${Notice} icon="lock">This console is read-only. Run the command to make the change.<//>`
+              : typed &&
+                html`<${Field} label="Type ${typed} to confirm">
                 <input autocomplete="off" onInput=${(event) => setConfirmation(event.target.value)} />
-              <//>`}
-        </div>`}
+              <//>`
+          }
+        </div>`
+        }
         ${error && html`<${Failure} error=${error} />`}
       </div>
       <footer class="dialog-foot">
@@ -88,10 +103,12 @@ export function ChangeDialog({ title, verb, tone = "primary", path, body, typed,
           onClick=${change && children ? () => setState({}) : onClose}>
           ${change && children ? "Back" : "Cancel"}
         </button>
-        ${(change || children) &&
-        html`<button class="button ${change ? tone : "primary"}" key=${Boolean(change)} disabled=${!mayGo}>
+        ${
+          (change || children) &&
+          html`<button class="button ${change ? tone : "primary"}" key=${Boolean(change)} disabled=${!mayGo}>
           ${change ? verb : "Review"}
-        </button>`}
+        </button>`
+        }
       </footer>
     </form>
   <//>`;

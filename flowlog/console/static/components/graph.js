@@ -9,19 +9,35 @@ import { Button, Icon } from "./basics.js";
 const REPARTITION = { width: 30, height: 30 };
 const SCALE_MIN = 0.7;
 const ZOOM_STEP = 1.25;
+/** The first one that fits at its `scale` is used. */
+const LAYOUTS = [
+  { rankdir: "LR", ranksep: 56, scale: 0.9 },
+  { rankdir: "LR", ranksep: 30, scale: SCALE_MIN },
+  { rankdir: "TB", ranksep: 32, scale: 0 },
+];
 
 const boxOf = (name, height) => ({ width: Math.min(Math.max(138, 52 + name.length * 7.2), 250), height });
 
-function arrange(graph, rankdir) {
+function arrange(graph, rankdir, ranksep) {
   const drawing = new Graph();
-  drawing.setGraph({ rankdir, nodesep: 22, ranksep: 28, marginx: 24, marginy: 24 });
+  drawing.setGraph({ rankdir, nodesep: 20, ranksep, marginx: 24, marginy: 24 });
   for (const step of graph.steps) drawing.setNode(step.id, boxOf(step.name, 66));
   for (const topic of graph.topics) {
     drawing.setNode(topic.id, topic.role === "repartition" ? { ...REPARTITION } : boxOf(topic.name, 48));
   }
   for (const edge of graph.edges) drawing.setEdge(edge.source, edge.target, {});
   layout(drawing);
+  if (rankdir === "LR") alignColumns(drawing);
   return drawing;
+}
+
+/** Each box gets the width of its column, so that no edge bends beneath one. */
+function alignColumns(drawing) {
+  const boxes = drawing.nodes().map((id) => drawing.node(id));
+  for (const box of boxes) {
+    box.span = Math.max(...boxes.filter((other) => other.x === box.x).map((other) => other.width));
+    if (box.width > REPARTITION.width) box.width = box.span;
+  }
 }
 
 /** A curve from the side of one box to the side of the next, or along dagre's points in a cycle. */
@@ -30,8 +46,12 @@ function pathOf(drawing, edge) {
   const { points } = drawing.edge(edge.source, edge.target);
   const [along, size] = drawing.graph().rankdir === "LR" ? ["x", "width"] : ["y", "height"];
   if (to[along] <= from[along]) return `M${points.map(({ x, y }) => `${x},${y}`).join("L")}`;
-  const side = (node, sign) => ({ x: node.x, y: node.y, [along]: node[along] + (sign * node[size]) / 2 });
-  const stops = [side(from, 1), ...points.slice(2, -2), side(to, -1)];
+  const side = (box, length) => ({ x: box.x, y: box.y, [along]: box[along] + length / 2 });
+  const stops = [
+    ...[from[size], from.span ?? from[size]].map((length) => side(from, length)),
+    ...points.slice(2, -2),
+    ...[to.span ?? to[size], to[size]].map((length) => side(to, -length)),
+  ].filter((stop, index, all) => index === 0 || stop[along] !== all[index - 1][along]);
   const curves = stops.slice(1).map((stop, index) => {
     const middle = (stop[along] + stops[index][along]) / 2;
     const handles = [{ ...stops[index], [along]: middle }, { ...stop, [along]: middle }, stop];
@@ -73,14 +93,16 @@ function Topic({ topic, flow, style }) {
   </a>`;
 }
 
-/** It runs left to right if that fits, and else top to bottom. */
 export function Topology({ activity, flows }) {
   const { app, graph } = activity;
   const frame = useRef();
   const room = useWidth(frame);
   const [zoom, setZoom] = useState(1);
-  const [across, down] = useMemo(() => [arrange(graph, "LR"), arrange(graph, "TB")], [JSON.stringify(graph)]);
-  const drawing = across.graph().width * SCALE_MIN <= room ? across : down;
+  const drawings = useMemo(
+    () => LAYOUTS.map((one) => arrange(graph, one.rankdir, one.ranksep)),
+    [JSON.stringify(graph)],
+  );
+  const drawing = drawings.find((one, index) => one.graph().width * LAYOUTS[index].scale <= room);
   const { width, height } = drawing.graph();
   const scale = Math.max(SCALE_MIN, Math.min(1, room / width)) * zoom;
 
@@ -92,14 +114,20 @@ export function Topology({ activity, flows }) {
   ]);
   function place(id) {
     const box = drawing.node(id);
-    const sides = { left: box.x - box.width / 2, top: box.y - box.height / 2, width: box.width, height: box.height };
+    const sides = {
+      left: box.x - box.width / 2,
+      top: box.y - box.height / 2,
+      width: box.width,
+      height: box.height,
+    };
     return Object.fromEntries(Object.entries(sides).map(([name, pixels]) => [name, `${pixels}px`]));
   }
 
   return html`<div class="topology">
     <div class="canvas" ref=${frame}>
-      ${room > 0 &&
-      html`<div class="drawing" style=${{ width: `${width}px`, height: `${height}px`, zoom: scale }}>
+      ${
+        room > 0 &&
+        html`<div class="drawing" style=${{ width: `${width}px`, height: `${height}px`, zoom: scale }}>
         <svg width=${width} height=${height} aria-hidden="true">
           <marker id="arrow" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="5" markerHeight="5" orient="auto">
             <path d="M0 0L8 4L0 8z" />
@@ -112,12 +140,15 @@ export function Topology({ activity, flows }) {
         </svg>
         ${graph.topics.map((one) => html`<${Topic} topic=${one} flow=${flowOf.get(one.name)} style=${place(one.id)} />`)}
         ${graph.steps.map(
-          (one) => html`<${Step} app=${app} step=${one} numbers=${numbers.get(one.name)} style=${place(one.id)}
+          (
+            one,
+          ) => html`<${Step} app=${app} step=${one} numbers=${numbers.get(one.name)} style=${place(one.id)}
             isBusiest=${one.name === activity.busiest_step}
             hasErrors=${activity.errors.some((error) => error.step === one.name)}
             isTable=${graph.tables.some((table) => table.name === one.name)} />`,
         )}
-      </div>`}
+      </div>`
+      }
     </div>
     <div class="zoom">
       <${Button} icon="zoom-out" label="Zoom out" disabled=${scale < 0.3} onClick=${() => setZoom(zoom / ZOOM_STEP)} />

@@ -20,7 +20,8 @@ const HEADER_COLUMNS = [
   {
     title: "Value",
     grow: true,
-    cell: ({ value }) => (value?.text ? html`<code class="lines">${value.text}</code>` : html`<${Preview} field=${value} />`),
+    cell: ({ value }) =>
+      value?.text ? html`<code class="lines">${value.text}</code>` : html`<${Preview} field=${value} />`,
   },
 ];
 
@@ -28,7 +29,10 @@ const HEADER_COLUMNS = [
 export function RecordDetail({ record: listed, keepsHeader = () => true }) {
   const whole = useApi(listed.is_cut ? "record" : null, placeOf(listed), { everyMs: 0 });
   const record = listed.is_cut ? whole.data : listed;
-  if (!record) return whole.error ? html`<${Failure} error=${whole.error} retry=${whole.reload} />` : html`<${Loading} />`;
+  if (!record)
+    return whole.error
+      ? html`<${Failure} error=${whole.error} retry=${whole.reload} />`
+      : html`<${Loading} />`;
   const headers = record.headers.filter((one) => keepsHeader(one.name));
   return html`<div class="stack">
     <div class="key-value">
@@ -50,7 +54,8 @@ const asSent = (field) => field && (field.base64 == null ? { text: field.text } 
 
 /** Bytes that a form would change: it has only text, and only one kind of line break. */
 const isFixed = (field) => field != null && (field.base64 != null || /[\r\0]/.test(field.text));
-const fitsLine = ({ name, value }) => value && !isFixed(value) && !/[=\r\n]/.test(name) && !value.text.includes("\n");
+const fitsLine = ({ name, value }) =>
+  value && !isFixed(value) && !/[=\r\n]/.test(name) && !value.text.includes("\n");
 
 function parseHeader(line) {
   const [name, ...rest] = line.split("=");
@@ -78,7 +83,9 @@ export function ProduceDialog({ topic, from, partitionCount = 0, onDone, onClose
       : linesOf(form.get("headers")).map(parseHeader),
   });
   const input = (name, text, placeholder) =>
-    fixed[name] ? { disabled: true, placeholder: "Copied byte for byte" } : { name, defaultValue: text, placeholder };
+    fixed[name]
+      ? { disabled: true, placeholder: "Copied byte for byte" }
+      : { name, defaultValue: text, placeholder };
   const partitions = Array.from({ length: partitionCount }, (_, number) => [number, number]);
   const headerLines = headers.map(({ name, value }) => `${name}=${value?.text}`).join("\n");
   return html`<${ChangeDialog} title="Produce a record" verb="Produce" path="records/produce" body=${body}
@@ -91,17 +98,20 @@ export function ProduceDialog({ topic, from, partitionCount = 0, onDone, onClose
       <textarea rows="2" spellcheck=${false} ...${input("headers", headerLines, "NAME=VALUE, one on each line")} />
     <//>
     <${Field} label="Topic"><input name="topic" required defaultValue=${topic} /><//>
-    ${partitionCount > 1 &&
-    html`<${Field} label="Partition">
+    ${
+      partitionCount > 1 &&
+      html`<${Field} label="Partition">
       <${Select} options=${[["", "By key"], ...partitions]} value=${partition} onChange=${setPartition} />
-    <//>`}
+    <//>`
+    }
     <div class="wide"><${Check} label="Tombstone: a record without a value" checked=${isTombstone} onChange=${setTombstone} /></div>
   <//>`;
 }
 
 /** Save records as the JSON lines that `flowlog produce --format jsonl` reads. */
 export async function download(topic, records) {
-  const entry = (name, field) => (field?.base64 == null ? { [name]: field?.text ?? null } : { [`${name}_base64`]: field.base64 });
+  const entry = (name, field) =>
+    field?.base64 == null ? { [name]: field?.text ?? null } : { [`${name}_base64`]: field.base64 };
   const lines = [];
   for (const listed of records) {
     const record = listed.is_cut ? await get("record", placeOf(listed)) : listed;

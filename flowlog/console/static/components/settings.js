@@ -7,7 +7,11 @@ import { Search, Table } from "./table.js";
 
 const COLUMNS = [
   { title: "Setting", cell: (one) => html`<code class=${one.is_default ? "" : "strong"}>${one.name}</code>` },
-  { title: "Value", grow: true, cell: (one) => html`<code>${one.is_sensitive ? "(secret)" : one.value}</code>` },
+  {
+    title: "Value",
+    grow: true,
+    cell: (one) => html`<code>${one.is_sensitive ? "(secret)" : one.value}</code>`,
+  },
   {
     title: "Set by",
     optional: true,

@@ -38,7 +38,9 @@ export function Failure({ error, retry, children }) {
 /** Calls its child with the data of `useApi`, once there is any. */
 export function Loaded({ from, children: show }) {
   const { data, error, reload } = from;
-  return html`${error &&
-  html`<${Failure} error=${error} retry=${reload}>${data && html`<p>What you see is out of date.</p>`}<//>`}
+  return html`${
+    error &&
+    html`<${Failure} error=${error} retry=${reload}>${data && html`<p>What you see is out of date.</p>`}<//>`
+  }
   ${data ? show(data) : !error && html`<${Loading} />`}`;
 }

@@ -32,11 +32,13 @@ export function Table({ columns, rows, rowKey, detail, empty, query = {}, isStal
     };
     return html`<${Fragment} key=${key}>
       <tr class=${classes(detail && "opens", isOpen && "open")} onClick=${onClick}>
-        ${detail &&
-        html`<td class="toggle">
+        ${
+          detail &&
+          html`<td class="toggle">
           <${Button} tone="quiet" label="Details" aria-expanded=${isOpen} onClick=${() => toggle(key)}
             icon=${isOpen ? "chevron-down" : "chevron-right"} />
-        </td>`}
+        </td>`
+        }
         ${shown.map((column) => html`<td class=${style(column)}>${column.cell(one)}</td>`)}
       </tr>
       ${isOpen && html`<tr class="detail"><td colspan=${shown.length + 1}><div>${detail(one)}</div></td></tr>`}
@@ -61,11 +63,13 @@ function Heading({ column, query, style }) {
   const direction = query.descending ? "descending" : "ascending";
   const descending = isSorted ? !query.descending : Boolean(column.number);
   return html`<th class=${style} title=${column.hint} aria-sort=${isSorted ? direction : null}>
-    ${column.sort
-      ? html`<button type="button" onClick=${() => setQuery({ sort: column.sort, descending, offset: null })}>
+    ${
+      column.sort
+        ? html`<button type="button" onClick=${() => setQuery({ sort: column.sort, descending, offset: null })}>
           ${column.title}${isSorted && html`<${Icon} name=${query.descending ? "arrow-down" : "arrow-up"} />`}
         </button>`
-      : column.title}
+        : column.title
+    }
   </th>`;
 }
 
@@ -76,13 +80,15 @@ export function Pager({ page: { total, offset, limit }, noun }) {
   const range = total > limit && `${format.count(offset + 1)}–${format.count(last)} of `;
   return html`<footer class="card-foot">
     <span>${range}${format.plural(total, noun)}</span>
-    ${range &&
-    html`<span class="row">
+    ${
+      range &&
+      html`<span class="row">
       <${Button} icon="chevron-left" label="Previous page" disabled=${offset === 0}
         onClick=${() => setQuery({ offset: Math.max(0, offset - limit) })} />
       <${Button} icon="chevron-right" label="Next page" disabled=${last === total}
         onClick=${() => setQuery({ offset: last })} />
-    </span>`}
+    </span>`
+    }
   </footer>`;
 }
 

@@ -10,7 +10,8 @@ const HIGHLIGHTED_LENGTH = 200_000;
 const HEX_BYTES = 16_384;
 
 export const fromBase64 = (text) => Uint8Array.from(atob(text), (letter) => letter.charCodeAt(0));
-const bytesOf = (field) => (field.base64 == null ? new TextEncoder().encode(field.text) : fromBase64(field.base64));
+const bytesOf = (field) =>
+  field.base64 == null ? new TextEncoder().encode(field.text) : fromBase64(field.base64);
 const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
 function hexDump(bytes) {
@@ -34,7 +35,8 @@ function highlighted(text, indented) {
 export function Preview({ field, missing = "null" }) {
   return useMemo(() => {
     if (field == null) return html`<span class="absent">${missing}</span>`;
-    if (field.text == null) return html`<code class="preview muted">${hex(bytesOf(field).subarray(0, 48))}</code>`;
+    if (field.text == null)
+      return html`<code class="preview muted">${hex(bytesOf(field).subarray(0, 48))}</code>`;
     if (field.text === "") return html`<span class="absent">empty</span>`;
     const start = field.text.slice(0, PREVIEW_LENGTH);
     const isJson = field.is_cut ? /^\s*\[?\s*{\s*"/.test(start) : parseRoughly(field.text) !== undefined;
@@ -56,13 +58,15 @@ export function Value({ title, field, missing = "null" }) {
   return html`<div class="value">
     <header>
       <h3>${title} ${field?.size_bytes != null && html`<span class="note">${format.bytes(field.size_bytes)}${decoded}</span>`}</h3>
-      ${field &&
-      html`<div class="row">
+      ${
+        field &&
+        html`<div class="row">
         <div class="segments">
           ${views.map((one) => html`<button type="button" aria-pressed=${one === view} onClick=${() => setChosen(one)}>${one}</button>`)}
         </div>
         <${CopyButton} text=${text ?? field.base64} label=${text == null ? "Copy as base64" : "Copy"} />
-      </div>`}
+      </div>`
+      }
     </header>
     <pre class=${view === "Hex" ? "hex" : ""}>${field ? content : html`<span class="absent">${missing}</span>`}</pre>
   </div>`;

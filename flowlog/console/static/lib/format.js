@@ -43,5 +43,8 @@ export function time(ms, { exact = false } = {}) {
   if (ms == null || ms < 0) return UNKNOWN;
   const local = new Date(ms - new Date(ms).getTimezoneOffset() * 60000);
   if (!(local.getFullYear() <= 9999)) return String(ms);
-  return local.toISOString().slice(0, exact ? 23 : 19).replace("T", " ");
+  return local
+    .toISOString()
+    .slice(0, exact ? 23 : 19)
+    .replace("T", " ");
 }

@@ -47,13 +47,13 @@ export function layOut(text, { indented }) {
 export function parseRows(text) {
   const tokens = tokensOf(text);
   const parts = [];
-  for (let index = 0; index < tokens.length; ) {
+  for (let index = 0; index < tokens.length;) {
     if (tokens[index - 2] !== '"value"' || tokens[index - 1] !== ":") {
       parts.push(tokens[index++]);
       continue;
     }
     const start = index;
-    for (let depth = 0; index === start || (depth > 0 && index < tokens.length); ) {
+    for (let depth = 0; index === start || (depth > 0 && index < tokens.length);) {
       depth += depthChange(tokens[index++]);
     }
     parts.push(JSON.stringify(tokens.slice(start, index).join("")));

@@ -40,19 +40,38 @@ function Steps({ app }) {
   const leftOut = (step) => Object.entries(step.outcomes).filter(([name]) => name !== "processed");
   const columns = [
     { title: "Step", grow: true, cell: (step) => html`<b>${step.name}</b>` },
-    { title: "Kind", optional: true, cell: (step) => html`<${Badge}>${kinds.get(step.name) ?? "read topic"}<//>` },
+    {
+      title: "Kind",
+      optional: true,
+      cell: (step) => html`<${Badge}>${kinds.get(step.name) ?? "read topic"}<//>`,
+    },
     {
       title: "Left out",
       optional: true,
-      cell: (step) => leftOut(step).map(([name, count]) => html`<${Badge} tone="warn">${words(name)} ${format.count(count)}<//>`),
+      cell: (step) =>
+        leftOut(step).map(
+          ([name, count]) => html`<${Badge} tone="warn">${words(name)} ${format.count(count)}<//>`,
+        ),
     },
-    { title: "Records", number: true, optional: true, hint: "Since the workers started", cell: (step) => format.count(step.outcomes.processed) },
+    {
+      title: "Records",
+      number: true,
+      optional: true,
+      hint: "Since the workers started",
+      cell: (step) => format.count(step.outcomes.processed),
+    },
     { title: "Rate", number: true, cell: (step) => format.rate(step.rates.processed) },
-    { title: "Per record", number: true, optional: true, cell: (step) => format.duration(step.record_s || null) },
+    {
+      title: "Per record",
+      number: true,
+      optional: true,
+      cell: (step) => format.duration(step.record_s || null),
+    },
     {
       title: "Busy",
       number: true,
-      cell: (step) => html`<${Meter} share=${step.busy_share} tone=${step.name === activity.busiest_step && "warn"} />`,
+      cell: (step) =>
+        html`<${Meter} share=${step.busy_share} tone=${step.name === activity.busiest_step && "warn"} />`,
     },
   ];
   return html`<${Busiest} activity=${activity} />
@@ -61,7 +80,10 @@ function Steps({ app }) {
 }
 
 function progressOf(task) {
-  if (task.state !== "restoring") return task.waits_for ? `Waits for ${task.waits_for}` : html`<span class="muted">Waits for nothing</span>`;
+  if (task.state !== "restoring")
+    return task.waits_for
+      ? `Waits for ${task.waits_for}`
+      : html`<span class="muted">Waits for nothing</span>`;
   const total = task.restored + task.remaining;
   return html`<span class="row"><${Meter} share=${total ? task.restored / total : 0} />${format.count(task.remaining)} records to restore</span>`;
 }
@@ -69,7 +91,11 @@ function progressOf(task) {
 const TASK_COLUMNS = [
   { title: "Task", cell: (task) => html`<code class="nowrap">${task.id}</code>` },
   { title: "State", cell: (task) => html`<${State} of=${task.state} />` },
-  { title: "Reads", optional: true, cell: (task) => task.topics.map((topic) => html`<div><${Link} to=${["topics", topic]} /></div>`) },
+  {
+    title: "Reads",
+    optional: true,
+    cell: (task) => task.topics.map((topic) => html`<div><${Link} to=${["topics", topic]} /></div>`),
+  },
   { title: "Progress", grow: true, cell: progressOf },
   { title: "Records", number: true, optional: true, cell: (task) => format.count(task.records) },
   { title: "Stream time", number: true, optional: true, cell: (task) => format.time(task.stream_time_ms) },
@@ -81,25 +107,37 @@ function workerState({ status, report }) {
   return status === "no_http" ? "no HTTP port" : status;
 }
 
-const ofReport = (title, show) => ({ title, number: true, optional: true, cell: ({ report }) => (report ? show(report) : format.UNKNOWN) });
+const ofReport = (title, show) => ({
+  title,
+  number: true,
+  optional: true,
+  cell: ({ report }) => (report ? show(report) : format.UNKNOWN),
+});
 const WORKER_COLUMNS = [
   {
     title: "Worker",
     grow: true,
-    cell: (worker) => html`<code>${worker.address || worker.host}</code><p class="note">${worker.problem || worker.report?.unready_reason}</p>`,
+    cell: (worker) =>
+      html`<code>${worker.address || worker.host}</code><p class="note">${worker.problem || worker.report?.unready_reason}</p>`,
   },
   { title: "State", cell: (worker) => html`<${State} of=${workerState(worker)} />` },
   ofReport("Up for", (report) => format.duration(report.uptime_s)),
   ofReport("Tasks", (report) => report.tasks.length),
   ofReport("Standbys", (report) => report.standbys),
-  ofReport("Commit time", (report) => format.duration(report.commits ? report.commit_s / report.commits : null)),
+  ofReport("Commit time", (report) =>
+    format.duration(report.commits ? report.commit_s / report.commits : null),
+  ),
   ofReport("Rebalances", (report) => format.count(report.rebalances)),
   ofReport("Rollbacks", (report) => format.count(report.rollbacks)),
   { title: "Busy", number: true, cell: (worker) => html`<${Meter} share=${worker.busy_share} />` },
 ];
 
 const ERROR_COLUMNS = [
-  { title: "Time", optional: true, cell: (error) => html`<span class="nowrap">${format.time(error.at_ms)}</span>` },
+  {
+    title: "Time",
+    optional: true,
+    cell: (error) => html`<span class="nowrap">${format.time(error.at_ms)}</span>`,
+  },
   { title: "Step", cell: (error) => html`<b class="nowrap">${error.step}</b>` },
   { title: "Error", grow: true, cell: (error) => html`<code class="preview">${error.error}</code>` },
   { title: "Outcome", optional: true, cell: (error) => html`<${State} of=${words(error.outcome)} />` },
@@ -118,35 +156,58 @@ function errorDetail(error) {
 
 function App({ app, query }) {
   const { workers, errors } = app.activity;
-  const tasks = workers.flatMap((worker) => worker.report?.tasks.map((task) => ({ ...task, worker: worker.address })) ?? []);
+  const tasks = workers.flatMap(
+    (worker) => worker.report?.tasks.map((task) => ({ ...task, worker: worker.address })) ?? [],
+  );
   const silent = workers.filter((worker) => !worker.report).length;
   const table = (props, title) =>
     silent === workers.length && props.rows.length === 0
       ? html`<${NoReport} app=${app} />`
       : html`<${Card}><${Table} ...${props} empty=${html`<${Empty} icon="circle-check" title=${title} />`} /><//>`;
-  const errorKey = (error) => JSON.stringify([error.at_ms, error.step, error.topic, error.partition, error.offset]);
+  const errorKey = (error) =>
+    JSON.stringify([error.at_ms, error.step, error.topic, error.partition, error.offset]);
   return html`<${Stats} items=${[
-      ["Input", format.rate(app.rate)],
-      ["Lag", format.count(app.lag)],
-      ["Behind", html`<${Waited} of=${app} />`],
-      ["Workers", app.worker_count],
-      ["Tasks", silent === workers.length ? format.UNKNOWN : tasks.length],
-      ["Tables", silent === workers.length ? format.UNKNOWN : app.activity.graph.tables.length],
-    ]} />
-    ${silent > 0 && silent < workers.length &&
-    html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`}
+    ["Input", format.rate(app.rate)],
+    ["Lag", format.count(app.lag)],
+    ["Behind", html`<${Waited} of=${app} />`],
+    ["Workers", app.worker_count],
+    ["Tasks", silent === workers.length ? format.UNKNOWN : tasks.length],
+    ["Tables", silent === workers.length ? format.UNKNOWN : app.activity.graph.tables.length],
+  ]} />
+    ${
+      silent > 0 &&
+      silent < workers.length &&
+      html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`
+    }
     <${Tabs} path=${["apps", app.name]} current=${query.tab} tabs=${[
       { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} />` },
-      { id: "tasks", title: "Tasks", show: () => table({ columns: TASK_COLUMNS, rows: tasks }, "No tasks yet") },
+      {
+        id: "tasks",
+        title: "Tasks",
+        show: () => table({ columns: TASK_COLUMNS, rows: tasks }, "No tasks yet"),
+      },
       { id: "workers", title: "Workers", show: () => table({ columns: WORKER_COLUMNS, rows: workers }) },
-      { id: "lag", title: "Lag", show: () => html`<${LagCharts} group=${app} /><p><${Link} to=${["groups", app.name]}>Lag by partition<//></p>` },
+      {
+        id: "lag",
+        title: "Lag",
+        show: () =>
+          html`<${LagCharts} group=${app} /><p><${Link} to=${["groups", app.name]}>Lag by partition<//></p>`,
+      },
       {
         id: "errors",
         title: "Errors",
         count: errors.length,
-        show: () => table({ columns: ERROR_COLUMNS, rows: errors, rowKey: errorKey, detail: errorDetail }, "No step has failed since the workers started"),
+        show: () =>
+          table(
+            { columns: ERROR_COLUMNS, rows: errors, rowKey: errorKey, detail: errorDetail },
+            "No step has failed since the workers started",
+          ),
       },
-      { id: "letters", title: "Dead letters", show: () => html`<${Letters} app=${app.name} query=${query} />` },
+      {
+        id: "letters",
+        title: "Dead letters",
+        show: () => html`<${Letters} app=${app.name} query=${query} />`,
+      },
     ]} />`;
 }
 

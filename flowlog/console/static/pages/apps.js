@@ -43,7 +43,9 @@ export function AppsPage({ query }) {
     <${Card}>
       <div class="toolbar"><${Search} query=${query} label="Search apps" /></div>
       <${Loaded} from=${apps}>
-        ${(page) => html`<${Table} columns=${COLUMNS} rows=${page.apps} rowKey=${(app) => app.name} empty=${empty} />
+        ${(
+          page,
+        ) => html`<${Table} columns=${COLUMNS} rows=${page.apps} rowKey=${(app) => app.name} empty=${empty} />
           <${Pager} page=${page} noun="app" />`}
       <//>
     <//>

@@ -28,38 +28,76 @@ const BROKER_COLUMNS = [
   {
     title: "Broker",
     grow: true,
-    cell: (broker) => html`<span class="row"><${Link} to=${["brokers", broker.id]}>Broker ${broker.id}<//>${brokerBadges(broker)}</span>`,
+    cell: (broker) =>
+      html`<span class="row"><${Link} to=${["brokers", broker.id]}>Broker ${broker.id}<//>${brokerBadges(broker)}</span>`,
   },
-  { title: "Address", optional: true, cell: (broker) => html`<code class="nowrap">${broker.address ?? format.UNKNOWN}</code>` },
+  {
+    title: "Address",
+    optional: true,
+    cell: (broker) => html`<code class="nowrap">${broker.address ?? format.UNKNOWN}</code>`,
+  },
   { title: "Rack", optional: true, cell: (broker) => broker.rack ?? format.UNKNOWN },
   { title: "Leads", number: true, cell: (broker) => format.count(broker.leaders) },
   { title: "Replicas", number: true, cell: (broker) => format.count(broker.replicas) },
-  { title: "Out of sync", number: true, optional: true, cell: (broker) => html`<span class=${broker.out_of_sync ? "warn" : ""}>${format.count(broker.out_of_sync)}</span>` },
+  {
+    title: "Out of sync",
+    number: true,
+    optional: true,
+    cell: (broker) =>
+      html`<span class=${broker.out_of_sync ? "warn" : ""}>${format.count(broker.out_of_sync)}</span>`,
+  },
 ];
 const QUORUM_COLUMNS = [
-  { title: "Node", grow: true, cell: (one) => html`<span class="row"><b>Node ${one.id}</b><${State} of=${one.is_away ? "down" : "up"} /></span>` },
-  { title: "Role", cell: (one) => html`<${Badge} tone=${one.role === "leader" ? "info" : "plain"}>${one.role}<//>` },
+  {
+    title: "Node",
+    grow: true,
+    cell: (one) =>
+      html`<span class="row"><b>Node ${one.id}</b><${State} of=${one.is_away ? "down" : "up"} /></span>`,
+  },
+  {
+    title: "Role",
+    cell: (one) => html`<${Badge} tone=${one.role === "leader" ? "info" : "plain"}>${one.role}<//>`,
+  },
   { title: "Log end", number: true, optional: true, cell: (one) => format.count(one.end_offset) },
   { title: "Lag", number: true, cell: (one) => format.count(one.lag) },
-  { title: "Since last fetch", number: true, optional: true, cell: (one) => format.duration(one.role === "leader" ? null : one.silent_seconds) },
+  {
+    title: "Since last fetch",
+    number: true,
+    optional: true,
+    cell: (one) => format.duration(one.role === "leader" ? null : one.silent_seconds),
+  },
 ];
 const REPLICA_COLUMNS = [
-  { title: "Topic", grow: true, cell: (one) => html`<${Link} to=${["topics", one.topic]} query=${{ tab: "partitions" }} />` },
+  {
+    title: "Topic",
+    grow: true,
+    cell: (one) => html`<${Link} to=${["topics", one.topic]} query=${{ tab: "partitions" }} />`,
+  },
   { title: "Partition", number: true, cell: (one) => one.partition },
-  { title: "Replicas", hint: "The leader is filled in", cell: (one) => html`<div class="nowrap"><${Replicas} of=${one} /></div>` },
+  {
+    title: "Replicas",
+    hint: "The leader is filled in",
+    cell: (one) => html`<div class="nowrap"><${Replicas} of=${one} /></div>`,
+  },
   {
     title: "State",
     optional: true,
-    cell: (one) => html`<${State} of=${one.is_moving ? "moving" : one.leader == null ? "offline" : one.in_sync.length < one.replicas.length ? "under-replicated" : "in sync"} />`,
+    cell: (one) =>
+      html`<${State} of=${one.is_moving ? "moving" : one.leader == null ? "offline" : one.in_sync.length < one.replicas.length ? "under-replicated" : "in sync"} />`,
   },
 ];
 const FOLDER_COLUMNS = [
-  { title: "Path", grow: true, cell: (one) => html`<code>${one.path}</code> ${one.is_offline && html`<${State} of="offline" />`}` },
+  {
+    title: "Path",
+    grow: true,
+    cell: (one) => html`<code>${one.path}</code> ${one.is_offline && html`<${State} of="offline" />`}`,
+  },
   { title: "Free", number: true, cell: (one) => format.bytes(one.free_bytes) },
   {
     title: "Disk used",
     number: true,
-    cell: ({ free_bytes: free, total_bytes: total }) => html`<${Meter} share=${total ? 1 - free / total : null} tone=${free < total * 0.15 && "warn"} />`,
+    cell: ({ free_bytes: free, total_bytes: total }) =>
+      html`<${Meter} share=${total ? 1 - free / total : null} tone=${free < total * 0.15 && "warn"} />`,
   },
 ];
 
@@ -68,7 +106,9 @@ function ReplicaList({ broker, query }) {
   return html`<${Card}>
     <div class="toolbar"><${Search} query=${query} label="Search topics" /></div>
     <${Loaded} from=${replicas}>
-      ${(page) => html`<${Table} columns=${REPLICA_COLUMNS} rows=${page.partitions} empty=${html`<${Empty} icon="layers" title="No partitions" />`} />
+      ${(
+        page,
+      ) => html`<${Table} columns=${REPLICA_COLUMNS} rows=${page.partitions} empty=${html`<${Empty} icon="layers" title="No partitions" />`} />
         <${Pager} page=${page} noun="partition" />`}
     <//>
   <//>`;
@@ -86,15 +126,16 @@ export function BrokersPage({ query }) {
   const loaded = useApi("brokers");
   function show(cluster) {
     const up = cluster.brokers.filter((broker) => !broker.is_away).length;
-    const overview = () => html`<${Card}><${Table} columns=${BROKER_COLUMNS} rows=${cluster.brokers} /><//><${Quorum} cluster=${cluster} />`;
+    const overview = () =>
+      html`<${Card}><${Table} columns=${BROKER_COLUMNS} rows=${cluster.brokers} /><//><${Quorum} cluster=${cluster} />`;
     return html`<${Stats} items=${[
-        ["Brokers up", `${up} of ${cluster.brokers.length}`, up < cluster.brokers.length && "bad"],
-        ["Controller", cluster.quorum ? `Node ${cluster.quorum.leader}` : format.UNKNOWN],
-        ["Partitions", format.count(cluster.partition_count)],
-        ["Offline", format.count(cluster.offline), cluster.offline > 0 && "bad"],
-        ["Under-replicated", format.count(cluster.under_replicated), cluster.under_replicated > 0 && "warn"],
-        ["Moving", format.count(cluster.moving)],
-      ]} />
+      ["Brokers up", `${up} of ${cluster.brokers.length}`, up < cluster.brokers.length && "bad"],
+      ["Controller", cluster.quorum ? `Node ${cluster.quorum.leader}` : format.UNKNOWN],
+      ["Partitions", format.count(cluster.partition_count)],
+      ["Offline", format.count(cluster.offline), cluster.offline > 0 && "bad"],
+      ["Under-replicated", format.count(cluster.under_replicated), cluster.under_replicated > 0 && "warn"],
+      ["Moving", format.count(cluster.moving)],
+    ]} />
       <${Tabs} path=${["brokers"]} current=${query.tab} tabs=${[
         { id: "brokers", title: "Brokers and quorum", show: overview },
         { id: "replicas", title: "Replicas", show: () => html`<${ReplicaList} query=${query} />` },
@@ -109,16 +150,20 @@ export function BrokersPage({ query }) {
 export function BrokerPage({ names: [id], query }) {
   const loaded = useApi("broker", { id }, { everyMs: 10_000 });
   const show = (broker) => html`<${Stats} items=${[
-      ["Address", broker.address ?? format.UNKNOWN],
-      ["Leads", format.count(broker.leaders)],
-      ["Replicas", format.count(broker.replicas)],
-      ["Out of sync", format.count(broker.out_of_sync), broker.out_of_sync > 0 && "warn"],
-    ]} />
+    ["Address", broker.address ?? format.UNKNOWN],
+    ["Leads", format.count(broker.leaders)],
+    ["Replicas", format.count(broker.replicas)],
+    ["Out of sync", format.count(broker.out_of_sync), broker.out_of_sync > 0 && "warn"],
+  ]} />
     ${broker.refusals.map((text) => html`<${Notice} tone="warn">${format.sentence(text)}<//>`)}
     ${broker.directories?.length > 0 && html`<${Card} title="Data directories"><${Table} columns=${FOLDER_COLUMNS} rows=${broker.directories} /><//>`}
     <${Tabs} path=${["brokers", id]} current=${query.tab} tabs=${[
       { id: "replicas", title: "Replicas", show: () => html`<${ReplicaList} broker=${id} query=${query} />` },
-      broker.settings && { id: "settings", title: "Settings", show: () => html`<${Settings} settings=${broker.settings} query=${query} />` },
+      broker.settings && {
+        id: "settings",
+        title: "Settings",
+        show: () => html`<${Settings} settings=${broker.settings} query=${query} />`,
+      },
     ]} />`;
   return html`<${Page} title="Broker ${id}" parents=${[["Brokers", ["brokers"]]]} badges=${loaded.data && brokerBadges(loaded.data)}>
     <${Loaded} from=${loaded}>${show}<//>

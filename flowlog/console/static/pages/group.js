@@ -9,14 +9,29 @@ import { useApi } from "../lib/api.js";
 import * as format from "../lib/format.js";
 import { html, useState } from "../lib/ui.js";
 
-const TARGETS = [["start", "The start"], ["end", "The end"], ["time", "A time"], ["offset", "An offset"], ["shift", "Shift by"]];
+const TARGETS = [
+  ["start", "The start"],
+  ["end", "The end"],
+  ["time", "A time"],
+  ["offset", "An offset"],
+  ["shift", "Shift by"],
+];
 
-const topicColumn = { title: "Topic", grow: true, cell: (one) => html`<${Link} to=${["topics", one.topic]} />` };
+const topicColumn = {
+  title: "Topic",
+  grow: true,
+  cell: (one) => html`<${Link} to=${["topics", one.topic]} />`,
+};
 const partitionColumn = { title: "Partition", number: true, cell: (one) => one.partition };
 const PARTITION_COLUMNS = [
   topicColumn,
   partitionColumn,
-  { title: "Member", optional: true, cell: (one) => html`<div class="key"><code class="preview" title=${one.member_id}>${one.member_id ?? format.UNKNOWN}</code></div>` },
+  {
+    title: "Member",
+    optional: true,
+    cell: (one) =>
+      html`<div class="key"><code class="preview" title=${one.member_id}>${one.member_id ?? format.UNKNOWN}</code></div>`,
+  },
   { title: "Committed", number: true, optional: true, cell: (one) => format.count(one.committed_offset) },
   { title: "End", number: true, optional: true, cell: (one) => format.count(one.end_offset) },
   { title: "Lag", number: true, cell: (one) => format.count(one.lag) },
@@ -36,7 +51,8 @@ const PLAN_COLUMNS = [
 ];
 
 export function LagCharts({ group: { history } }) {
-  const chart = (label, values, show, empty) => html`<${Chart} times=${history.times} series=${[{ label, values }]} show=${show} empty=${empty} />`;
+  const chart = (label, values, show, empty) =>
+    html`<${Chart} times=${history.times} series=${[{ label, values }]} show=${show} empty=${empty} />`;
   const isUntold = history.lag.some((lag, index) => lag && history.lag_seconds[index] == null);
   return html`<div class="columns">
     <${Card} title="Lag">${chart("Unread", history.lag, format.short)}<//>
@@ -54,7 +70,12 @@ function ResetDialog({ group, ...props }) {
     if (target === "shift") return amount.startsWith("-") ? amount : `+${amount}`;
     return amount ?? target;
   }
-  const body = (form, plan) => ({ name: group.name, to: position(form.get("amount")), topics: topic ? [topic] : [], plan });
+  const body = (form, plan) => ({
+    name: group.name,
+    to: position(form.get("amount")),
+    topics: topic ? [topic] : [],
+    plan,
+  });
   const amounts = {
     time: ["Time", { type: "datetime-local", step: 1 }],
     offset: ["Offset", { type: "number", min: 0 }],
@@ -71,13 +92,13 @@ function ResetDialog({ group, ...props }) {
 
 function Group({ group }) {
   return html`<${Stats} items=${[
-      ["Lag", format.count(group.lag)],
-      ["Behind", html`<${Waited} of=${group} />`],
-      ["Read", format.rate(group.rate)],
-      ["Members", group.members.length],
-      ["Protocol", group.type || format.UNKNOWN],
-      ["Assignor", group.assignor || format.UNKNOWN],
-    ]} />
+    ["Lag", format.count(group.lag)],
+    ["Behind", html`<${Waited} of=${group} />`],
+    ["Read", format.rate(group.rate)],
+    ["Members", group.members.length],
+    ["Protocol", group.type || format.UNKNOWN],
+    ["Assignor", group.assignor || format.UNKNOWN],
+  ]} />
     <${LagCharts} group=${group} />
     <${Card} title="Partitions">
       <${Table} columns=${PARTITION_COLUMNS} rows=${group.partitions} empty=${html`<${Empty} icon="layers" title="No committed offsets" />`} />
@@ -94,7 +115,8 @@ export function GroupPage({ names: [name] }) {
   const actions = group?.is_app
     ? html`<${Link} to=${["apps", name]}>Open the app<//>`
     : group && html`<${Opens} icon="rotate-ccw" dialog=${reset}>Reset offsets<//>`;
-  const badges = group && html`<${State} of=${group.state} />${group.is_app && html`<${Badge} tone="info">app<//>`}`;
+  const badges =
+    group && html`<${State} of=${group.state} />${group.is_app && html`<${Badge} tone="info">app<//>`}`;
   return html`<${Page} title=${name} parents=${[["Groups", ["groups"]]]} badges=${badges} actions=${actions}>
     <${Loaded} from=${loaded}>${(data) => html`<${Group} group=${data} />`}<//>
   <//>`;

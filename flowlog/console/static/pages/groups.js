@@ -16,7 +16,14 @@ const COLUMNS = [
   { title: "Group", sort: "name", grow: true, cell: (group) => html`<${GroupLink} group=${group} />` },
   { title: "State", sort: "state", optional: true, cell: (group) => html`<${State} of=${group.state} />` },
   { title: "Topics", number: true, optional: true, cell: (group) => group.topics.length },
-  { title: "Read", sort: "rate", number: true, optional: true, hint: "Offsets committed", cell: (group) => format.rate(group.rate) },
+  {
+    title: "Read",
+    sort: "rate",
+    number: true,
+    optional: true,
+    hint: "Offsets committed",
+    cell: (group) => format.rate(group.rate),
+  },
   { title: "", optional: true, cell: (group) => html`<${Sparkline} values=${group.trend} />` },
   { title: "Lag", sort: "lag", number: true, cell: (group) => format.count(group.lag) },
   {

@@ -11,7 +11,11 @@ import { html } from "../lib/ui.js";
 import { BusiestStep, NoApps } from "./apps.js";
 import { GroupLink } from "./groups.js";
 
-const HEALTH = { ok: ["good", "circle-check"], warning: ["warn", "triangle-alert"], error: ["bad", "circle-alert"] };
+const HEALTH = {
+  ok: ["good", "circle-check"],
+  warning: ["warn", "triangle-alert"],
+  error: ["bad", "circle-alert"],
+};
 const trend = { title: "", optional: true, cell: (one) => html`<${Sparkline} values=${one.trend} />` };
 
 const APP_COLUMNS = [
@@ -35,7 +39,8 @@ const TOPIC_COLUMNS = [
 ];
 
 function Problem({ severity, text, detail, page, name }) {
-  const link = page === "errors" ? href(["apps", name], { tab: "errors" }) : href(name ? [page, name] : [page]);
+  const link =
+    page === "errors" ? href(["apps", name], { tab: "errors" }) : href(name ? [page, name] : [page]);
   const [tone, icon] = HEALTH[severity];
   return html`<li>
     <a href=${link}>
@@ -51,8 +56,10 @@ function Overview({ home }) {
   const { times, written, read } = home.history;
   return html`<section class="card health">
       <div class="verdict ${tone}"><span class="halo"><${Icon} name=${icon} /></span><h2>${home.verdict}</h2></div>
-      ${home.problems.length > 0 &&
-      html`<ul class="problems" aria-label="Open problems">${home.problems.map((one) => html`<${Problem} ...${one} />`)}</ul>`}
+      ${
+        home.problems.length > 0 &&
+        html`<ul class="problems" aria-label="Open problems">${home.problems.map((one) => html`<${Problem} ...${one} />`)}</ul>`
+      }
     </section>
     <${Stats} items=${[
       ["Written", format.rate(written.at(-1))],
@@ -64,7 +71,10 @@ function Overview({ home }) {
     ]} />
     <${Card} title="Throughput" note="records and transaction markers">
       <${Chart} times=${times} show=${format.rate}
-        series=${[{ label: "Written", values: written }, { label: "Read by groups", values: read }]} />
+        series=${[
+          { label: "Written", values: written },
+          { label: "Read by groups", values: read },
+        ]} />
     <//>
     <${Card} title="Apps"><${Table} columns=${APP_COLUMNS} rows=${home.apps} empty=${html`<${NoApps} />`} /><//>
     <div class="columns">

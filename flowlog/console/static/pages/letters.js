@@ -11,8 +11,16 @@ import { setQuery } from "../lib/router.js";
 import { html, useState } from "../lib/ui.js";
 
 const idColumn = { title: "Id", cell: (letter) => html`<code class="nowrap">${letter.id}</code>` };
-const stepColumn = { title: "Step", optional: true, cell: (letter) => html`<b class="nowrap">${letter.step}</b>` };
-const errorColumn = { title: "Error", grow: true, cell: (letter) => html`<code class="preview">${letter.error}</code>` };
+const stepColumn = {
+  title: "Step",
+  optional: true,
+  cell: (letter) => html`<b class="nowrap">${letter.step}</b>`,
+};
+const errorColumn = {
+  title: "Error",
+  grow: true,
+  cell: (letter) => html`<code class="preview">${letter.error}</code>`,
+};
 
 function detail({ note, origin, traceback, record }) {
   const [topic, partition, offset] = origin ?? [];
@@ -39,9 +47,16 @@ export function Letters({ app, query }) {
       setTicked([...ticked.filter((id) => !ids.includes(id)), ...(event.target.checked ? ids : [])]);
     }} />`;
   const columns = [
-    { title: box("Choose all", open), cell: (letter) => !letter.is_settled && box(`Choose ${letter.id}`, [letter]) },
+    {
+      title: box("Choose all", open),
+      cell: (letter) => !letter.is_settled && box(`Choose ${letter.id}`, [letter]),
+    },
     idColumn,
-    { title: "Failed at", optional: true, cell: (letter) => html`<span class="nowrap">${format.time(letter.record.timestamp_ms)}</span>` },
+    {
+      title: "Failed at",
+      optional: true,
+      cell: (letter) => html`<span class="nowrap">${format.time(letter.record.timestamp_ms)}</span>`,
+    },
     stepColumn,
     errorColumn,
     { title: "State", cell: (letter) => html`<${State} of=${letter.state} />` },
@@ -56,16 +71,20 @@ export function Letters({ app, query }) {
       <${Button} icon="refresh-cw" label="Refresh" onClick=${letters.reload} />
     </div>
     <${Loaded} from=${letters}>
-      ${(page) => html`<${Table} columns=${columns} rows=${page.letters} rowKey=${(letter) => letter.id} detail=${detail}
+      ${(
+        page,
+      ) => html`<${Table} columns=${columns} rows=${page.letters} rowKey=${(letter) => letter.id} detail=${detail}
           empty=${html`<${Empty} icon="circle-check" title="No open dead letters">
             A step with <code>on_error=fl.dlq()</code> puts the records that it fails on here.
           <//>`} />
         <${Pager} page=${page} noun="letter" />`}
     <//>
-    ${action &&
-    html`<${ChangeDialog} title="${action} dead letters" verb=${action} tone=${action === "Drop" ? "danger" : "primary"}
+    ${
+      action &&
+      html`<${ChangeDialog} title="${action} dead letters" verb=${action} tone=${action === "Drop" ? "danger" : "primary"}
       path="letters/${action.toLowerCase()}" planColumns=${[idColumn, stepColumn, errorColumn]}
       body=${(_, plan) => ({ app, ids: (plan ?? chosen).map((letter) => letter.id) })}
-      onDone=${letters.reload} onClose=${() => setAction(null)} />`}
+      onDone=${letters.reload} onClose=${() => setAction(null)} />`
+    }
   <//>`;
 }

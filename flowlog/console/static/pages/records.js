@@ -11,10 +11,20 @@ import { setQuery } from "../lib/router.js";
 import { html, useEffect, useRef, useState } from "../lib/ui.js";
 
 const TAIL_ROWS = 200;
-const STARTS = [["", "Newest"], ["oldest", "Oldest"], ["time", "From a time"], ["offset", "From an offset"], ["live", "Live tail"]];
+const STARTS = [
+  ["", "Newest"],
+  ["oldest", "Oldest"],
+  ["time", "From a time"],
+  ["offset", "From an offset"],
+  ["live", "Live tail"],
+];
 
 const COLUMNS = [
-  { title: "Timestamp", optional: true, cell: (one) => html`<span class="nowrap">${format.time(one.timestamp_ms, { exact: true })}</span>` },
+  {
+    title: "Timestamp",
+    optional: true,
+    cell: (one) => html`<span class="nowrap">${format.time(one.timestamp_ms, { exact: true })}</span>`,
+  },
   { title: "Partition", number: true, optional: true, cell: (one) => one.partition },
   { title: "Offset", number: true, cell: (one) => one.offset },
   { title: "Key", cell: (one) => html`<div class="key"><${Preview} field=${one.key} /></div>` },
@@ -37,8 +47,10 @@ function RecordTable({ topic, records, empty, summary, children }) {
 }
 
 function Offline({ partitions }) {
-  return partitions?.length > 0 &&
-    html`<${Notice} tone="warn">These partitions have no leader, and are left out: ${partitions.join(", ")}.<//>`;
+  return (
+    partitions?.length > 0 &&
+    html`<${Notice} tone="warn">These partitions have no leader, and are left out: ${partitions.join(", ")}.<//>`
+  );
 }
 
 function Found({ filter, start, turn }) {
@@ -61,9 +73,12 @@ function Found({ filter, start, turn }) {
 
   const { records, next, isBusy, error } = state;
   const title = next ? "Nothing found so far" : filter.text ? "No record matches" : "No records here";
-  const empty = isBusy ? html`<${Loading} />` : !error && html`<${Empty} icon=${filter.text ? "search" : "inbox"} title=${title} />`;
+  const empty = isBusy
+    ? html`<${Loading} />`
+    : !error && html`<${Empty} icon=${filter.text ? "search" : "inbox"} title=${title} />`;
   const searched = filter.text ? `; ${format.count(state.scanned)} read` : "";
-  const held = state.held_back > 0 ? `; open transactions hold back ${format.plural(state.held_back, "offset")}` : "";
+  const held =
+    state.held_back > 0 ? `; open transactions hold back ${format.plural(state.held_back, "offset")}` : "";
   return html`${error && html`<${Failure} error=${error} retry=${() => load(state)} />`}
     <${Offline} partitions=${state.offline} />
     <${RecordTable} topic=${filter.topic} records=${records} empty=${empty}
@@ -79,7 +94,11 @@ function Tail({ filter }) {
   const feed = useFeed("records/tail", filter, isOn, {
     records(text) {
       const news = JSON.parse(text);
-      setState((old) => ({ ...news, records: [...news.records, ...old.records].slice(0, TAIL_ROWS), skipped: old.skipped + news.skipped }));
+      setState((old) => ({
+        ...news,
+        records: [...news.records, ...old.records].slice(0, TAIL_ROWS),
+        skipped: old.skipped + news.skipped,
+      }));
     },
   });
   const left = skipped > 0 ? `; ${format.plural(skipped, "offset")} came too fast to show` : "";
@@ -96,24 +115,38 @@ function Tail({ filter }) {
 /** The URL has `from`, and for a time or an offset `at`. A time is in ms, so a link means the same anywhere. */
 export function Records({ topic, query, turn }) {
   const { from = "", at = "" } = query;
-  const filter = { topic: topic.name, partition: query.partition, text: query.text, uncommitted: query.uncommitted };
-  const start = { "": "", time: at ? `@${new Date(Number(at)).toJSON()}` : "start", offset: at || "start" }[from] ?? "start";
+  const filter = {
+    topic: topic.name,
+    partition: query.partition,
+    text: query.text,
+    uncommitted: query.uncommitted,
+  };
+  const start =
+    { "": "", time: at ? `@${new Date(Number(at)).toJSON()}` : "start", offset: at || "start" }[from] ??
+    "start";
   const partitions = topic.partitions.map((one) => [one.partition, `Partition ${one.partition}`]);
-  const choose = (next) => setQuery({ from: next, at: next === "time" ? Math.floor(Date.now() / 60_000 - 15) * 60_000 : null });
+  const choose = (next) =>
+    setQuery({ from: next, at: next === "time" ? Math.floor(Date.now() / 60_000 - 15) * 60_000 : null });
   const key = JSON.stringify([filter, start]);
   return html`<${Card}>
     <div class="toolbar">
       <${Search} name="text" query=${query} label="Search keys, values and headers" />
       <${Select} aria-label="Start" options=${STARTS} value=${from} onChange=${choose} />
-      ${from === "time" &&
-      html`<input type="datetime-local" step="1" aria-label="Time" defaultValue=${at && format.time(Number(at)).replace(" ", "T")}
-        onChange=${(event) => event.target.value && setQuery({ at: new Date(event.target.value).getTime() })} />`}
-      ${from === "offset" &&
-      html`<input type="number" min="0" aria-label="Offset" placeholder="Offset" defaultValue=${at}
-        onChange=${(event) => setQuery({ at: event.target.value })} />`}
-      ${partitions.length > 1 &&
-      html`<${Select} aria-label="Partition" options=${[["", "All partitions"], ...partitions]} value=${query.partition ?? ""}
-        onChange=${(partition) => setQuery({ partition })} />`}
+      ${
+        from === "time" &&
+        html`<input type="datetime-local" step="1" aria-label="Time" defaultValue=${at && format.time(Number(at)).replace(" ", "T")}
+        onChange=${(event) => event.target.value && setQuery({ at: new Date(event.target.value).getTime() })} />`
+      }
+      ${
+        from === "offset" &&
+        html`<input type="number" min="0" aria-label="Offset" placeholder="Offset" defaultValue=${at}
+        onChange=${(event) => setQuery({ at: event.target.value })} />`
+      }
+      ${
+        partitions.length > 1 &&
+        html`<${Select} aria-label="Partition" options=${[["", "All partitions"], ...partitions]} value=${query.partition ?? ""}
+        onChange=${(partition) => setQuery({ partition })} />`
+      }
       <${Check} label="Uncommitted too" checked=${Boolean(query.uncommitted)} onChange=${(uncommitted) => setQuery({ uncommitted })} />
     </div>
     ${from === "live" ? html`<${Tail} key=${key} filter=${filter} />` : html`<${Found} key=${key} filter=${filter} start=${start} turn=${turn} />`}

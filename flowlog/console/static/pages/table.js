@@ -12,16 +12,29 @@ import { navigate, setQuery } from "../lib/router.js";
 import { html, useState } from "../lib/ui.js";
 
 const ROWS_SHOWN = 200;
-const SPANS = [["", "All windows"], ["-1h", "Last hour"], ["-24h", "Last day"], ["-7d", "Last week"]];
+const SPANS = [
+  ["", "All windows"],
+  ["-1h", "Last hour"],
+  ["-24h", "Last day"],
+  ["-7d", "Last week"],
+];
 
 const keyOf = (row) => ({ text: row.key, base64: row.key_base64 });
 const valueOf = (row) => ({ text: row.value, base64: row.value_base64 });
 const rowKey = (row) => JSON.stringify([row.key, row.key_base64, row.start, row.partition]);
 const detail = (row) => html`<${Value} title="Value" field=${valueOf(row)} />`;
 
-const windowColumn = { title: "Window start", cell: (row) => html`<span class="nowrap">${format.time(row.start)}</span>` };
+const windowColumn = {
+  title: "Window start",
+  cell: (row) => html`<span class="nowrap">${format.time(row.start)}</span>`,
+};
 const valueColumn = { title: "Value", grow: true, cell: (row) => html`<${Preview} field=${valueOf(row)} />` };
-const timeColumn = { title: "Timestamp", number: true, optional: true, cell: (row) => format.time(row.timestamp) };
+const timeColumn = {
+  title: "Timestamp",
+  number: true,
+  optional: true,
+  cell: (row) => format.time(row.timestamp),
+};
 const closedColumn = {
   title: "Window",
   optional: true,
@@ -32,30 +45,48 @@ function keyColumn({ app, table }) {
   const query = (row) => ({ tab: "key", key: row.key, key_base64: row.key_base64 });
   return {
     title: "Key",
-    cell: (row) => html`<div class="key"><${Link} to=${["tables", app, table]} query=${query(row)}><${Preview} field=${keyOf(row)} /><//></div>`,
+    cell: (row) =>
+      html`<div class="key"><${Link} to=${["tables", app, table]} query=${query(row)}><${Preview} field=${keyOf(row)} /><//></div>`,
   };
 }
 
-const warningsOf = (answer) => answer.warnings?.map((text) => html`<${Notice} tone="warn">${format.sentence(text)}<//>`);
+const warningsOf = (answer) =>
+  answer.warnings?.map((text) => html`<${Notice} tone="warn">${format.sentence(text)}<//>`);
 
 function Scan({ source, query }) {
   const after = query.after_prefix === query.prefix ? query.after : null;
-  const rows = useApi("table/rows", { ...source, prefix: query.prefix, after }, { parse: parseRows, everyMs: 5000 });
-  const turnTo = (next) => navigate(["tables", source.app, source.table], { prefix: query.prefix, after_prefix: query.prefix, after: next });
+  const rows = useApi(
+    "table/rows",
+    { ...source, prefix: query.prefix, after },
+    { parse: parseRows, everyMs: 5000 },
+  );
+  const turnTo = (next) =>
+    navigate(["tables", source.app, source.table], {
+      prefix: query.prefix,
+      after_prefix: query.prefix,
+      after: next,
+    });
   function show(answer) {
     const hasWindows = answer.entries.some((row) => "start" in row);
-    const columns = [keyColumn(source), hasWindows && { ...windowColumn, optional: true }, valueColumn, hasWindows ? closedColumn : timeColumn];
+    const columns = [
+      keyColumn(source),
+      hasWindows && { ...windowColumn, optional: true },
+      valueColumn,
+      hasWindows ? closedColumn : timeColumn,
+    ];
     const empty = html`<${Empty} icon=${query.prefix ? "search" : "table-2"} title=${query.prefix ? "No key begins with that" : "This table is empty"} />`;
     return html`${warningsOf(answer)}
       <${Table} columns=${columns} rows=${answer.entries} rowKey=${rowKey} detail=${detail} empty=${empty} isStale=${rows.isStale} />
-      ${(after || answer.next) &&
-      html`<footer class="card-foot">
+      ${
+        (after || answer.next) &&
+        html`<footer class="card-foot">
         <span>${format.plural(answer.entries.length, "row")} on this page</span>
         <span class="row">
           <${Button} disabled=${!after} onClick=${() => turnTo(null)}>First page<//>
           <${Button} disabled=${!answer.next} onClick=${() => turnTo(answer.next)}>Next page<//>
         </span>
-      </footer>`}`;
+      </footer>`
+      }`;
   }
   return html`<${Card}>
     <div class="toolbar"><${Search} name="prefix" query=${query} label="Keys that begin with" /></div>
@@ -66,7 +97,8 @@ function Scan({ source, query }) {
 /** The numbers in a value, by field name. A value that is a number has the field "value". */
 function numbersIn(text) {
   const value = text == null ? null : parseRoughly(text);
-  const fields = typeof value === "object" && !Array.isArray(value) ? Object.entries(value ?? {}) : [["value", value]];
+  const fields =
+    typeof value === "object" && !Array.isArray(value) ? Object.entries(value ?? {}) : [["value", value]];
   return new Map(fields.filter(([, number]) => Number.isFinite(number)));
 }
 
@@ -75,15 +107,18 @@ function Windows({ answer, query }) {
   const numbers = windows.map((row) => numbersIn(row.value));
   const fields = [...new Set(numbers.flatMap((one) => [...one.keys()]))];
   const field = fields.includes(query.field) ? query.field : fields[0];
-  const choice = fields.length > 1 &&
+  const choice =
+    fields.length > 1 &&
     html`<${Select} aria-label="Field" options=${fields.map((name) => [name, name])} value=${field} onChange=${(name) => setQuery({ field: name })} />`;
   const note = windows.length > ROWS_SHOWN && `the last ${ROWS_SHOWN} of ${format.count(windows.length)}`;
   return html`${answer.next && html`<${Notice} tone="warn">These are the oldest ${format.count(windows.length)} windows. Choose a shorter time to see later ones.<//>`}
-    ${field != null &&
-    html`<${Card} title="By window" actions=${choice}>
+    ${
+      field != null &&
+      html`<${Card} title="By window" actions=${choice}>
       <${Chart} bars times=${windows.map((row) => row.start)} show=${format.short}
         series=${[{ label: field, values: numbers.map((one) => one.get(field) ?? null) }]} />
-    <//>`}
+    <//>`
+    }
     <${Card} title="Windows" note=${note}>
       <${Table} rows=${windows.slice(-ROWS_SHOWN).reverse()} rowKey=${rowKey} detail=${detail}
         columns=${[windowColumn, { title: "End", optional: true, cell: (row) => html`<span class="nowrap">${format.time(row.end)}</span>` }, valueColumn, closedColumn]}
@@ -94,22 +129,30 @@ function Windows({ answer, query }) {
 function LookUp({ source, query, hasWindows }) {
   const key = query.key ? { key: query.key } : { key_base64: query.key_base64 };
   const hasKey = Boolean(query.key || query.key_base64);
-  const found = useApi(hasKey ? "table/key" : null, { ...source, ...key, since: query.since }, { parse: parseRows });
+  const found = useApi(
+    hasKey ? "table/key" : null,
+    { ...source, ...key, since: query.since },
+    { parse: parseRows },
+  );
   const show = (answer) => html`${warningsOf(answer)}
-    ${answer.windows
-      ? html`<${Windows} answer=${answer} query=${query} />`
-      : html`<${Value} title="Value" field=${valueOf(answer)} />
-          <p class="muted">Timestamp ${format.time(answer.timestamp, { exact: true })} · partition ${answer.partition}</p>`}`;
+    ${
+      answer.windows
+        ? html`<${Windows} answer=${answer} query=${query} />`
+        : html`<${Value} title="Value" field=${valueOf(answer)} />
+          <p class="muted">Timestamp ${format.time(answer.timestamp, { exact: true })} · partition ${answer.partition}</p>`
+    }`;
   const nothing = (title) => html`<${Card}><${Empty} icon="search" title=${title} /><//>`;
   return html`<div class="row">
       <${Search} name="key" query=${query} label="Key" />
       ${hasWindows && html`<${Select} aria-label="Time" options=${SPANS} value=${query.since ?? ""} onChange=${(since) => setQuery({ since })} />`}
     </div>
-    ${!hasKey
-      ? nothing("Type a key to look it up")
-      : found.error?.code === "NOT_FOUND"
-        ? nothing(format.sentence(found.error.message))
-        : html`<${Loaded} from=${found}>${show}<//>`}`;
+    ${
+      !hasKey
+        ? nothing("Type a key to look it up")
+        : found.error?.code === "NOT_FOUND"
+          ? nothing(format.sentence(found.error.message))
+          : html`<${Loaded} from=${found}>${show}<//>`
+    }`;
 }
 
 /** Changes wait in `pending` for the next frame, as a table may change thousands of times a second. */
@@ -118,7 +161,10 @@ function Changes({ source, hasWindows }) {
   const [rows, setRows] = useState([]);
   const [pending] = useState({ texts: [], count: 0, timer: null });
   function flush() {
-    const fresh = pending.texts.splice(0).slice(-ROWS_SHOWN).map((text) => ({ ...parseRows(text), id: pending.count++ }));
+    const fresh = pending.texts
+      .splice(0)
+      .slice(-ROWS_SHOWN)
+      .map((text) => ({ ...parseRows(text), id: pending.count++ }));
     pending.timer = null;
     setRows((old) => [...fresh.reverse(), ...old].slice(0, ROWS_SHOWN));
   }
@@ -129,7 +175,10 @@ function Changes({ source, hasWindows }) {
       pending.timer ??= setTimeout(flush, 250);
     },
   });
-  const changed = { ...valueColumn, cell: (row) => (row.value === "null" ? html`<${Badge} tone="bad">deleted<//>` : valueColumn.cell(row)) };
+  const changed = {
+    ...valueColumn,
+    cell: (row) => (row.value === "null" ? html`<${Badge} tone="bad">deleted<//>` : valueColumn.cell(row)),
+  };
   return html`<${Card}>
     <div class="toolbar">
       <${Button} icon=${isOn ? "pause" : "play"} onClick=${() => setOn(!isOn)}>${isOn ? "Pause" : "Resume"}<//>
@@ -147,13 +196,24 @@ export function TablePage({ names: [app, table], query }) {
   const graph = useApi("app", { name: app }, { everyMs: 10_000 }).data?.activity.graph;
   const facts = graph?.tables.find((one) => one.name === table);
   const hasWindows = facts?.kind === "window";
-  return html`<${Page} title=${table} parents=${[["Tables", ["tables"]], [app, ["apps", app]]]}
+  return html`<${Page} title=${table} parents=${[
+    ["Tables", ["tables"]],
+    [app, ["apps", app]],
+  ]}
     badges=${facts && html`<${Badge} tone="info">${facts.kind}<//><${Badge}>${facts.key} → ${facts.value}<//>`}
     actions=${facts?.changelog && html`<${Link} to=${["topics", facts.changelog]}>Changelog topic<//>`}>
     <${Tabs} path=${["tables", app, table]} current=${query.tab} tabs=${[
       { id: "rows", title: "Rows", show: () => html`<${Scan} source=${source} query=${query} />` },
-      { id: "key", title: "Look up", show: () => html`<${LookUp} source=${source} query=${query} hasWindows=${hasWindows} />` },
-      { id: "changes", title: "Changes", show: () => html`<${Changes} source=${source} hasWindows=${hasWindows} />` },
+      {
+        id: "key",
+        title: "Look up",
+        show: () => html`<${LookUp} source=${source} query=${query} hasWindows=${hasWindows} />`,
+      },
+      {
+        id: "changes",
+        title: "Changes",
+        show: () => html`<${Changes} source=${source} hasWindows=${hasWindows} />`,
+      },
     ]} />
   <//>`;
 }

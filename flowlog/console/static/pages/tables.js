@@ -9,7 +9,10 @@ import { html } from "../lib/ui.js";
 const COLUMNS = [
   { title: "Table", grow: true, cell: (table) => html`<${Link} to=${["tables", table.app, table.name]} />` },
   { title: "App", cell: (table) => html`<span class="nowrap"><${Link} to=${["apps", table.app]} /></span>` },
-  { title: "Kind", cell: (table) => html`<${Badge} tone=${table.kind === "window" ? "info" : "plain"}>${table.kind}<//>` },
+  {
+    title: "Kind",
+    cell: (table) => html`<${Badge} tone=${table.kind === "window" ? "info" : "plain"}>${table.kind}<//>`,
+  },
   { title: "Key", optional: true, cell: (table) => html`<code class="nowrap">${table.key}</code>` },
   { title: "Value", optional: true, cell: (table) => html`<code class="nowrap">${table.value}</code>` },
 ];

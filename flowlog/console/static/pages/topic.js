@@ -32,7 +32,13 @@ const PARTITION_COLUMNS = [
     cell: (one) => format.count(one.stable_offset),
   },
   { title: "End", number: true, cell: (one) => format.count(one.end_offset) },
-  { title: "Records", number: true, optional: true, hint: UPPER_BOUND, cell: (one) => format.count(recordsIn(one)) },
+  {
+    title: "Records",
+    number: true,
+    optional: true,
+    hint: UPPER_BOUND,
+    cell: (one) => format.count(recordsIn(one)),
+  },
   { title: "Size", number: true, cell: (one) => format.bytes(one.size_bytes) },
 ];
 const GROUP_COLUMNS = [
@@ -62,26 +68,43 @@ function TopicSettings({ name, query }) {
 export function TopicPage({ names: [name], query }) {
   const loaded = useApi("topic", { name });
   const [produced, setProduced] = useState(0);
-  const produce = (close) => html`<${ProduceDialog} topic=${name} partitionCount=${loaded.data?.partition_count}
+  const produce = (
+    close,
+  ) => html`<${ProduceDialog} topic=${name} partitionCount=${loaded.data?.partition_count}
     onDone=${() => setProduced(produced + 1)} onClose=${close} />`;
-  const remove = (close) => html`<${ChangeDialog} title="Delete the topic" verb="Delete" tone="danger" typed=${name}
+  const remove = (
+    close,
+  ) => html`<${ChangeDialog} title="Delete the topic" verb="Delete" tone="danger" typed=${name}
     path="topics/delete" body=${() => ({ name })} onDone=${() => navigate(["topics"])} onClose=${close} />`;
-  const actions = loaded.data &&
+  const actions =
+    loaded.data &&
     html`<${Opens} icon="trash-2" dialog=${remove}>Delete<//><${Opens} tone="primary" icon="send" dialog=${produce}>Produce<//>`;
   const show = (topic) => html`<${Stats} items=${[
-      ["Written", format.rate(topic.rate)],
-      ["Records, at most", format.count(sum(topic.partitions.map(recordsIn)))],
-      ["Size", format.bytes(sum(topic.partitions.map((one) => one.size_bytes)))],
-      ["Partitions", format.count(topic.partition_count)],
-      ["Replicas", topic.replication_factor],
-      ["Groups", format.count(topic.groups?.length)],
-    ]} />
+    ["Written", format.rate(topic.rate)],
+    ["Records, at most", format.count(sum(topic.partitions.map(recordsIn)))],
+    ["Size", format.bytes(sum(topic.partitions.map((one) => one.size_bytes)))],
+    ["Partitions", format.count(topic.partition_count)],
+    ["Replicas", topic.replication_factor],
+    ["Groups", format.count(topic.groups?.length)],
+  ]} />
     <${Tabs} path=${["topics", name]} current=${query.tab} tabs=${[
-      { id: "records", title: "Records", show: () => html`<${Records} topic=${topic} query=${query} turn=${produced} />` },
-      topic.letters_of && { id: "letters", title: "Dead letters", show: () => html`<${Letters} app=${topic.letters_of} query=${query} />` },
+      {
+        id: "records",
+        title: "Records",
+        show: () => html`<${Records} topic=${topic} query=${query} turn=${produced} />`,
+      },
+      topic.letters_of && {
+        id: "letters",
+        title: "Dead letters",
+        show: () => html`<${Letters} app=${topic.letters_of} query=${query} />`,
+      },
       { id: "partitions", title: "Partitions", show: () => html`<${Partitions} topic=${topic} />` },
       { id: "groups", title: "Groups", show: () => html`<${Readers} groups=${topic.groups} />` },
-      { id: "settings", title: "Settings", show: () => html`<${TopicSettings} name=${name} query=${query} />` },
+      {
+        id: "settings",
+        title: "Settings",
+        show: () => html`<${TopicSettings} name=${name} query=${query} />`,
+      },
     ]} />`;
   return html`<${Page} title=${name} parents=${[["Topics", ["topics"]]]} actions=${actions}
     badges=${loaded.data && html`<${TopicBadges} topic=${loaded.data} />`}>
@@ -91,7 +114,10 @@ export function TopicPage({ names: [name], query }) {
 
 export function RecordPage({ names: [topic, partition, offset] }) {
   const record = useApi("record", { topic, partition, offset }, { everyMs: 0 });
-  return html`<${Page} title="Partition ${partition}, offset ${offset}" parents=${[["Topics", ["topics"]], [topic, ["topics", topic]]]}>
+  return html`<${Page} title="Partition ${partition}, offset ${offset}" parents=${[
+    ["Topics", ["topics"]],
+    [topic, ["topics", topic]],
+  ]}>
     <${Loaded} from=${record}>${(data) => html`<${RecordDetail} record=${data} />`}<//>
   <//>`;
 }

@@ -46,14 +46,38 @@ export function TopicsPage({ query }) {
       title: "Topic",
       sort: "name",
       grow: true,
-      cell: (topic) => html`<span class="row"><${Link} to=${["topics", topic.name]} /><${TopicBadges} topic=${topic} /></span>`,
+      cell: (topic) =>
+        html`<span class="row"><${Link} to=${["topics", topic.name]} /><${TopicBadges} topic=${topic} /></span>`,
     },
     { title: "", optional: true, cell: (topic) => html`<${Sparkline} values=${topic.trend} />` },
-    { title: "Written", sort: "rate", number: true, hint: "Records and transaction markers", cell: (topic) => format.rate(topic.rate) },
-    { title: "Partitions", sort: "partitions", number: true, optional: true, cell: (topic) => format.count(topic.partition_count) },
+    {
+      title: "Written",
+      sort: "rate",
+      number: true,
+      hint: "Records and transaction markers",
+      cell: (topic) => format.rate(topic.rate),
+    },
+    {
+      title: "Partitions",
+      sort: "partitions",
+      number: true,
+      optional: true,
+      cell: (topic) => format.count(topic.partition_count),
+    },
     { title: "Replicas", number: true, optional: true, cell: (topic) => topic.replication_factor },
-    { title: "Records", number: true, optional: true, hint: UPPER_BOUND, cell: (topic) => format.count(sizeOf.get(topic.name)?.records) },
-    { title: "Size", number: true, hint: "Of one replica", cell: (topic) => format.bytes(sizeOf.get(topic.name)?.size_bytes) },
+    {
+      title: "Records",
+      number: true,
+      optional: true,
+      hint: UPPER_BOUND,
+      cell: (topic) => format.count(sizeOf.get(topic.name)?.records),
+    },
+    {
+      title: "Size",
+      number: true,
+      hint: "Of one replica",
+      cell: (topic) => format.bytes(sizeOf.get(topic.name)?.size_bytes),
+    },
   ];
   const hidden = topics.data?.hidden ? ` (${format.count(topics.data.hidden)})` : "";
   const empty = query.search

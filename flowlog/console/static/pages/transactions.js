@@ -9,7 +9,11 @@ import * as format from "../lib/format.js";
 import { setQuery } from "../lib/router.js";
 import { html } from "../lib/ui.js";
 
-const IDLE_TIMES = [["", "Idle for over 15 minutes"], ["60", "Idle for over a minute"], ["0", "Idle for any time"]];
+const IDLE_TIMES = [
+  ["", "Idle for over 15 minutes"],
+  ["60", "Idle for over a minute"],
+  ["0", "Idle for any time"],
+];
 
 const COLUMNS = [
   { title: "Transactional id", grow: true, cell: (one) => html`<code>${one.transactional_id}</code>` },
@@ -21,7 +25,10 @@ const COLUMNS = [
 ];
 
 function detail(one) {
-  const links = one.partitions.map(([topic, partition]) => html`<${Link} to=${["topics", topic]} query=${{ partition, uncommitted: true }}>${topic}-${partition}<//>`);
+  const links = one.partitions.map(
+    ([topic, partition]) =>
+      html`<${Link} to=${["topics", topic]} query=${{ partition, uncommitted: true }}>${topic}-${partition}<//>`,
+  );
   return html`<div class="stack">
     <p>Broker ${one.coordinator} coordinates it.${one.timeout_ms && ` A transaction is aborted after ${format.duration(one.timeout_ms / 1000)}.`}</p>
     ${links.length > 0 && html`<div class="row">${links}</div>`}
@@ -36,7 +43,9 @@ function Known({ query }) {
   return html`<${Card}>
     <div class="toolbar"><${Search} query=${query} label="Search transactional ids" /></div>
     <${Loaded} from=${loaded}>
-      ${(page) => html`<${Table} columns=${COLUMNS} rows=${page.transactions} rowKey=${(one) => one.transactional_id} detail=${detail} empty=${empty} />
+      ${(
+        page,
+      ) => html`<${Table} columns=${COLUMNS} rows=${page.transactions} rowKey=${(one) => one.transactional_id} detail=${detail} empty=${empty} />
         <${Pager} page=${page} noun="transactional id" />`}
     <//>
   <//>`;
@@ -44,11 +53,18 @@ function Known({ query }) {
 
 function Hanging({ query }) {
   const loaded = useApi("transactions/hanging", { max_timeout_s: query.idle }, { everyMs: 0 });
-  const abort = ({ topic, partition, start_offset }, close) => html`<${ChangeDialog} title="Abort the transaction" verb="Abort"
+  const abort = (
+    { topic, partition, start_offset },
+    close,
+  ) => html`<${ChangeDialog} title="Abort the transaction" verb="Abort"
     tone="danger" typed=${topic} path="transactions/abort" body=${() => ({ topic, partition, start_offset })}
     onDone=${loaded.reload} onClose=${close} />`;
   const columns = [
-    { title: "Partition", grow: true, cell: (one) => html`<${Link} to=${["topics", one.topic]}>${one.topic}-${one.partition}<//>` },
+    {
+      title: "Partition",
+      grow: true,
+      cell: (one) => html`<${Link} to=${["topics", one.topic]}>${one.topic}-${one.partition}<//>`,
+    },
     { title: "From offset", number: true, cell: (one) => one.start_offset },
     { title: "Producer", number: true, optional: true, cell: (one) => one.producer_id },
     { title: "Idle for", number: true, optional: true, cell: (one) => format.duration(one.silent_seconds) },

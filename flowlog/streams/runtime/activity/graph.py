@@ -31,7 +31,7 @@ def graph_of(topology: Topology) -> Graph:
             if isinstance(node, SinkNode | JoinInputNode):
                 continue
             edges.update(dict.fromkeys(_edges(topology.app, sub, node)))
-            if not isinstance(node, SourceNode):
+            if not (isinstance(node, SourceNode) or node.is_by):
                 places = node.concurrency if isinstance(node, MapNode) and node.buffers else 0
                 step = GraphStep(_id_of(node), node.name, node.kind, sub.number, places)
                 steps.setdefault(node.name, step)
@@ -78,15 +78,23 @@ def _edges(app: str, sub: SubTopology, node: Node) -> Iterator[Edge]:
     yield from (Edge(_id_of(table), own, is_lookup=True) for table in node.tables_read)
     if isinstance(node, MapNode) and node.global_table is not None:
         yield Edge(_topic(node.global_table.topic.name), own, is_lookup=True)
-    topics = [written.topic.name for written in sub.writes if written.node is node]
-    children = [child for child in node.children if not (topics and leads_to_state(child))]
-    yield from (Edge(own, _id_of(child)) for child in children)
-    topics += [name for function in node.senders for name in sent_topics(function) if name]
+    targets = () if node.is_by else _targets(sub, node)
+    yield from (Edge(own, target) for target in targets)
+    topics = [name for function in node.senders for name in sent_topics(function) if name]
     if node.late_topic is not None:
         topics.append(node.late_topic.name)
     if isinstance(node.on_error, Dlq):
         topics.append(node.on_error.topic or dlq_topic(app))
     yield from (Edge(own, _topic(name)) for name in topics)
+
+
+def _targets(sub: SubTopology, node: Node) -> Iterator[str]:
+    """A `by=` has no box of its own: the records go straight to its repartition topic."""
+    topics = [written.topic.name for written in sub.writes if written.node is node]
+    for child in node.children:
+        if not (topics and leads_to_state(child)):
+            yield from _targets(sub, child) if child.is_by else (_id_of(child),)
+    yield from map(_topic, topics)
 
 
 def _topics(topology: Topology, edges: list[Edge]) -> Iterator[GraphTopic]:

@@ -86,6 +86,11 @@ class Node:
         return False
 
     @property
+    def is_by(self) -> bool:
+        """Whether it is the `by=` of the next step, whose name it has."""
+        return self.changes_key and any(child.name == self.name for child in self.children)
+
+    @property
     def carries_rows(self) -> bool:
         """Whether it passes on each change of a table as the old and the new row."""
         return False

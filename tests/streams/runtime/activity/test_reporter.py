@@ -210,3 +210,23 @@ def test_the_graph_follows_repartitions_lookups_and_dead_letters():
         Edge("step:named", "topic:app-dlq"),
     }
     assert [(table.name, table.kind) for table in graph.tables] == [("users", "key-value")]
+
+
+def test_a_table_with_by_is_one_step_behind_its_repartition_topic(start):
+    app = fl.App("app")
+
+    @app.table(app.topic("in", value=int), by=lambda number: str(number % 2), key=str)
+    def total(number: int, state: int = 0) -> int:
+        return state + number
+
+    run = start(app, FIRST)
+    send(run, b"1", b"2", b"3")
+    report = report_of(run)
+    assert [(step.name, step.kind) for step in report.graph.steps] == [("total", "fold")]
+    assert set(report.graph.edges) == {
+        Edge("topic:in", "topic:app-total-repartition"),
+        Edge("topic:app-total-repartition", "step:total"),
+    }
+    assert "total" not in {step.name for step in report.steps if step.outcomes["processed"]}, (
+        "its records count when they reach the table, whose task does not run here"
+    )
