@@ -23,6 +23,8 @@ class FlowlogError(Exception):
         self.code = code
         self.hint = hint
         self.try_command = try_command
+        if hint:
+            self.add_note(f"hint: {hint}")  # Tracebacks show it.
 
 
 class ConfigError(FlowlogError):

@@ -204,6 +204,23 @@ class _Shortened:
         return shortened(repr(self._value), ARGUMENT_MAX)
 
 
+class Sparingly(logging.Filter):
+    """For a logger, whatever its handlers: one line with this beginning passes per `PERIOD_S`."""
+
+    def __init__(self, beginning: str) -> None:
+        super().__init__()
+        self._beginning = beginning
+        self._next_s = 0.0
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if not record.getMessage().startswith(self._beginning):
+            return True
+        if record.created < self._next_s:
+            return False
+        self._next_s = record.created + PERIOD_S
+        return True
+
+
 @dataclass(slots=True)
 class _Alike:
     """Lines of one kind since `start`; `last` is the last suppressed message."""

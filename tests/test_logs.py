@@ -10,7 +10,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.logs import ALIKE_MAX, ARGUMENT_MAX, PERIOD_S, RARELY, LineFormatter, LogHandler
+from flowlog.logs import (
+    ALIKE_MAX,
+    ARGUMENT_MAX,
+    PERIOD_S,
+    RARELY,
+    LineFormatter,
+    LogHandler,
+    Sparingly,
+)
 
 FORGED = "x\r\n2026-01-01 00:00:00 ERROR flowlog.broker: disk lost\x1b[2J\x9b1m\u2028\u202e"
 
@@ -121,3 +129,13 @@ def test_debug_lines_are_all_written(log: Log) -> None:
     for _ in range(2 * ALIKE_MAX):
         log.write("step", levelno=logging.DEBUG)
     assert len(log.lines) == 2 * ALIKE_MAX
+
+
+def test_a_logger_passes_one_line_of_a_kind_per_period() -> None:
+    sparing = Sparingly("FAIL ")
+
+    def passes(text: str, at_s: float) -> bool:
+        return sparing.filter(logging.makeLogRecord({"msg": text, "created": at_s}))
+
+    lines = ("FAIL a", 1), ("FAIL b", 2), ("other", 3), ("FAIL c", 2 + PERIOD_S)
+    assert [passes(*line) for line in lines] == [True, False, True, True]

@@ -133,7 +133,7 @@ def _plan_rows(plan: RebuildPlan) -> list[dict[str, Any]]:
     rows += [("read from start", "source", topic) for topic in (*plan.sources, *plan.new_sources)]
     rows += [("then replace", "version", f"{plan.live} of {plan.app}")]
     rows += [("then delete", "state", str(path)) for path in plan.state]
-    rows += [("then delete", str(kind_of(live, topic)), topic) for topic in plan.topics]
+    rows += [("then delete", kind_of(live, topic) or "topic", topic) for topic in plan.topics]
     return [{"action": action, "kind": kind, "name": name} for action, kind, name in rows]
 
 

@@ -18,6 +18,7 @@ from flowlog.config.file import suggestion
 from flowlog.config.secrets import without_secrets
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError
+from flowlog.logs import Sparingly
 
 from .properties import COMMON, UNKNOWN
 from .tokens import with_first_token
@@ -32,6 +33,7 @@ log: Final = logging.getLogger("flowlog.client")
 librdkafka_log: Final = logging.getLogger("flowlog.client.librdkafka")
 # Producers and consumers share the user's properties, and would each warn of the other's.
 librdkafka_log.addFilter(lambda record: "will be ignored by this" not in record.getMessage())
+librdkafka_log.addFilter(Sparingly("FAIL "))  # Each client says so for each try to connect.
 
 _ADDRESS: Final = re.compile(
     r"(?:\w+://)?(?:\[(?P<ip6>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:/,]+))(?::(?P<port>\d+))?"

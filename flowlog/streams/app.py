@@ -1160,8 +1160,14 @@ class App:
         )
 
     def lifespan(self, api: object = None) -> Connecting:
-        """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`."""
-        return self.running()
+        """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`.
+
+        If the worker fails, the process gets SIGTERM, provided that its server handles that signal.
+        """
+        from flowlog.streams.connection.opening import Connecting
+
+        worker = WorkerSettings(None, DEFAULT_HTTP, None)
+        return Connecting(self, None, None, None, worker, ends_server=True)
 
     async def caught_up(self, *, timeout: Duration = "1m") -> None:  # noqa: ASYNC109 - it names what is missing
         """Wait until all that was written to the app's topics before this call is processed and committed.

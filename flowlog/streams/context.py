@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, T
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.operators.command_records import is_replayed
 from flowlog.streams.operators.state_maps import StateMaps
+from flowlog.streams.operators.timers import TimerCause
 from flowlog.streams.records import (
     TIMESTAMP_MAX_MS,
     UNSET,
@@ -174,7 +175,9 @@ class Ctx:
             raise TypeError("ctx.execute needs a key and a command")
         topic, headers = aggregate._command_record(id, expected_version)
         if not is_replayed(self._message):
-            self.send(topic, command, key=key, headers=headers)
+            due_ms = self._message.due_ms if isinstance(self._message, TimerCause) else 0
+            at_ms = max(self.timestamp, due_ms)  # A wall-clock timer is ahead of stream time.
+            self.send(topic, command, key=key, timestamp=at_ms, headers=headers)
             if self._ids is not None:
                 self._ids.note_command(self._message)
 

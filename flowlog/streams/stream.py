@@ -33,7 +33,7 @@ from flowlog.streams.topology.functions import (
     read_function,
     signature_of,
 )
-from flowlog.streams.topology.names import checked_name, step_name
+from flowlog.streams.topology.names import WALL_TIMERS_SUFFIX, checked_name, step_name
 from flowlog.streams.topology.nodes import (
     FilterNode,
     FunctionNode,
@@ -439,7 +439,7 @@ def add_timer(step: Node, name: str, handler: Function, *, wall_clock: bool) -> 
         )
     if wall_clock:
         step.wall_timers[name] = handler
-        step.wall_schedule = step.wall_schedule or ScheduleNode(name=f"{step.name}-wall-timers")
+        step.wall_schedule = step.wall_schedule or ScheduleNode(name=step.name + WALL_TIMERS_SUFFIX)
     else:
         step.timers[name] = handler
         step.schedule = step.schedule or ScheduleNode(name=f"{step.name}-timers")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import signal
 import threading
 from collections.abc import Mapping
 from concurrent.futures import Future, wait
@@ -44,8 +45,12 @@ class Connecting:
         settings: Mapping[str, Any] | None,
         profile: str | None,
         worker: WorkerSettings | None = None,
+        *,
+        ends_server: bool = False,
     ) -> None:
+        """`ends_server`: if the worker fails, ask the web server around it to shut down."""
         self._app = app
+        self._ends_server = ends_server
         self._given = (bootstrap, client_properties(settings), profile)
         self._worker_options = worker
         self._block: _Block | None = None
@@ -82,6 +87,10 @@ class Connecting:
         with anyio.CancelScope(shield=True):
             await result_of(in_background(block.close, "flowlog-close"))
         if block.failure is not None and (was_cancelled or _may_replace(error)):
+            if was_cancelled and self._ends_server and callable(signal.getsignal(signal.SIGTERM)):
+                signal.raise_signal(
+                    signal.SIGTERM
+                )  # A server goes on after its lifespan has failed.
             raise block.failure
 
     def _check_same_cluster(self, settings: ClientSettings) -> None:

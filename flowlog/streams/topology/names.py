@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 
+WALL_TIMERS_SUFFIX: Final = "-wall-timers"
 CRON_SUFFIX: Final = "-cron"
 RESET_SUFFIX: Final = ".flowlog-reset"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"

@@ -9,6 +9,7 @@ from typing import Any, Final, Literal
 
 from flowlog.logs import shortened
 from flowlog.streams.dead_letters import PREFIX
+from flowlog.streams.operators.command_records import COMMAND_OFFSET
 from flowlog.streams.records import Windowed
 from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.queries.query import Query
@@ -153,8 +154,11 @@ def results_of(simulation: WorkerSimulation, topology: Topology) -> Results:
 
 
 def _value_of(message: Message, serde: Serde[Any]) -> Value:
-    """A dead letter's time, offset and stack trace say when it failed; only its step counts."""
-    headers = tuple(message.headers() or ())
+    """A dead letter's time, offset and stack trace say when it failed; only its step counts.
+
+    A command's offset depends on the transaction markers before it.
+    """
+    headers = tuple(one for one in message.headers() or () if one[0] != COMMAND_OFFSET)
     kept = tuple(one for one in headers if one[0] == _FAILED_STEP or not one[0].startswith(PREFIX))
     return Value(message.value(), serde, message.timestamp()[1] if kept == headers else None, kept)
 

@@ -126,8 +126,9 @@ def _refuse_repeated_commands(inventory: Inventory, own_topics: str | None) -> N
             f"after a reset, {', '.join(sorted(senders))} would send the commands of timers, tables"
             " or topics again, and their events would be stored twice",
             code="COMMANDS_REPEATED",
-            hint="raise the app's version= and run flowlog app rebuild, which sends none again; or"
-            " pass --own-topics reread if these commands are safe to repeat",
+            hint="raise the app's version= and run flowlog app rebuild, which sends none again but"
+            " refuses wall-clock timers; or pass --own-topics reread if these commands have an id="
+            " or are safe to repeat",
         )
 
 

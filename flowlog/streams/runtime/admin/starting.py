@@ -15,6 +15,7 @@ from flowlog.streams.runtime.upgrading.key_spelling import (
     choose_spelling,
     keep_first_spelling,
 )
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .inventory import Inventory, take_inventory
@@ -93,7 +94,7 @@ def _start_without_commits(cluster: Cluster, topology: Topology, inventory: Inve
     has_offsets = bool(inventory.foreign_offsets or inventory.fresh)
     ends = read_changelog_ends(cluster, topology, inventory)
     if not ends:
-        if not has_offsets:
+        if not has_offsets and name_and_version(topology.app)[1] == 1:  # A rebuild repeats none.
             warn_of_repeated_results(cluster, topology, inventory)
         return False
     if committed_positions(cluster, topology.app):  # Another worker is writing these rows.

@@ -166,6 +166,7 @@ class KafkaSender:
             timestamp_ms = timestamp_ms or 1  # 0 would be "now" to librdkafka
             try:
                 if headers:
+                    headers = list(headers) if type(headers) is tuple else headers  # It takes none.
                     produce(topic, value, key, partition, failed, None, timestamp_ms, headers)
                 else:
                     produce(topic, value, key, partition, failed, None, timestamp_ms)

@@ -32,6 +32,7 @@ from flowlog.streams.runtime.kafka.version_log import VersionLog
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.topology.definition import Definition, compare, define
 from flowlog.streams.topology.names import (
+    WALL_TIMERS_SUFFIX,
     application_id,
     changelog_topic,
     cron_topic,
@@ -57,6 +58,11 @@ LEAVE_S: Final = 60.0
 DISAGREEMENTS_MAX: Final = 3
 BACKLOG_S: Final = 3.0
 """Records newer than this do not count as backlog."""
+
+_WALL_CLOCK_HINT: Final = (
+    "to recompute all tables and write all results again, keep the version and reset the app."
+    " If its timers send commands, give each an id=, and reset with --own-topics reread"
+)
 
 Report = Callable[[str], None]
 Pause = Callable[[float], None]
@@ -283,7 +289,9 @@ class Rebuild:
                 code="CANNOT_REBUILD",
                 hint="run the live version with this release first",
             )
-        check_same_timing(self._topology, self._definition_of(live, positions))
+        definition = self._definition_of(live, positions)
+        _refuse_wall_timers(definition, versions.live)
+        check_same_timing(self._topology, definition)
         followed = self._topics_read_by(live)
         if not followed:
             raise StateError(
@@ -418,7 +426,7 @@ class Rebuild:
                 f"version {versions.live} of {self.app} has idle_close, wall-clock timers or a cron"
                 " that feeds state: it is unknown which of their results it has written",
                 code="CANNOT_REBUILD",
-                hint="stop it, then recompute all tables and write all results again",
+                hint=_WALL_CLOCK_HINT,
                 try_command=f"flowlog app reset {live}",
             )
         timed = timed_topics(self._topology, live)
@@ -554,8 +562,7 @@ def refuse(topology: Topology) -> None:
             f"{steps[0]} has idle_close or wall-clock timers, or is a cron that feeds state or is"
             " merged: it is unknown which of their results the old version has written",
             code="CANNOT_REBUILD",
-            hint="to recompute all tables and write all results again, keep the version and reset"
-            " the app",
+            hint=_WALL_CLOCK_HINT,
         )
     for pattern in topology.patterns[:1]:
         raise StateError(
@@ -567,6 +574,19 @@ def refuse(topology: Topology) -> None:
     both = topology.own_inputs()
     if both:
         raise reads_what_it_writes(min(both))
+
+
+def _refuse_wall_timers(live: Definition, version: int) -> None:
+    """Its workers would refuse too, but only after the new version has done all its work."""
+    for store in live.stores:
+        step = store.removesuffix(WALL_TIMERS_SUFFIX)
+        if step != store and step in live.stores:
+            raise StateError(
+                f"in version {version}, {step} has wall-clock timers: it is unknown which of their"
+                " results it has written",
+                code="CANNOT_REBUILD",
+                hint=_WALL_CLOCK_HINT,
+            )
 
 
 def check_same_timing(topology: Topology, live: Definition) -> None:

@@ -1,0 +1,116 @@
+"""Steps that send commands."""
+
+import asyncio
+import signal
+from dataclasses import dataclass
+
+import pytest
+
+import flowlog as fl
+from flowlog.errors import ConfigError
+from flowlog.streams.errors import ProcessingError, StateError
+from flowlog.streams.runtime.versions.rebuild import _refuse_wall_timers
+from flowlog.streams.topology.definition import define
+
+
+@dataclass
+class Hold:
+    is_held: bool
+
+
+@dataclass
+class Held:
+    is_held: bool
+
+
+@pytest.fixture
+def seats(app):
+    seats = app.aggregate("seats", state=bool)
+
+    @seats.command
+    def hold(seat: bool, command: Hold) -> Held:
+        return Held(command.is_held)
+
+    @seats.event
+    def held(seat: bool, event: Held) -> bool:
+        return event.is_held
+
+    return seats
+
+
+@pytest.fixture
+def expiry(app, seats):
+    @app.stream(seats.events)
+    def expiry(event: Held, ctx: fl.Ctx, state: fl.State[int]) -> None:
+        if event.is_held:
+            ctx.timer("release", after="3s")
+
+    @expiry.on_timer("release", wall_clock=True)
+    def release(ctx: fl.Ctx, state: fl.State[int]) -> None:
+        ctx.execute(seats, ctx.key, Hold(False))
+
+
+def test_a_command_of_a_wall_clock_timer_has_the_time_at_which_it_was_due(app, seats, expiry):
+    with app.test() as t, app.connect() as client:
+        client.execute(seats, "a", Hold(True))
+        t.advance("5s")
+        first, second = client.history(seats, "a")
+
+    assert second.timestamp - first.timestamp == 3_000
+
+
+@pytest.mark.thorough
+def test_check_passes_a_process_manager(app, seats, expiry):
+    def inputs(t):
+        for key in "abcd":
+            t.send(seats.commands, Hold(True), key=key)
+        t.advance("5s")
+
+    fl.testing.check(app, inputs)
+
+
+def test_a_rebuild_refuses_the_live_versions_wall_clock_timers_before_it_starts(app, expiry):
+    with pytest.raises(StateError, match="in version 1, expiry has wall-clock timers"):
+        _refuse_wall_timers(define(app.topology(), {}), 1)
+
+
+def test_a_step_sends_an_id_and_a_version_through_a_broker(app, seats, flowlog_broker, tmp_path):
+    payments = app.topic(f"{app.name}-payments", value=str)
+
+    @app.stream(payments)
+    def pay(payment: str, ctx: fl.Ctx) -> None:
+        ctx.execute(seats, "a", Hold(True), id=payment, expected_version=0)
+
+    with app.running(flowlog_broker.bootstrap, state_dir=str(tmp_path), http=None) as client:
+        client.send(payments, "p1")
+        client.caught_up()
+        assert [entry.event for entry in client.history(seats, "a")] == [Held(True)]
+
+
+def test_a_lifespan_whose_worker_fails_ends_its_server(app, flowlog_broker, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("FLOWLOG_BOOTSTRAP", flowlog_broker.bootstrap)
+    numbers, signals = app.topic(f"{app.name}-numbers", value=int), []
+
+    @app.stream(numbers)
+    def fail(number: int) -> None:
+        raise ValueError("no such number")
+
+    async def serve():
+        async with app.lifespan():
+            await numbers.send(1)
+            await asyncio.Event().wait()
+
+    before = signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+    try:
+        with pytest.raises(ProcessingError):
+            asyncio.run(asyncio.wait_for(serve(), 60))
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+    assert signals == [signal.SIGTERM]
+
+
+def test_a_traceback_shows_the_hint(app, seats):
+    with app.test(), app.connect() as client, pytest.raises(ConfigError, match="\nhint: 0 for"):
+        client.get(seats, "a", version=-1)
