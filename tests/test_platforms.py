@@ -85,7 +85,7 @@ def test_an_expected_error_is_not_blamed_on_the_platform(run_on):
     run_on("win32")
     with pytest.raises(ConfigError) as raised:
         fl.App("shop").run("no address")
-    assert not hasattr(raised.value, "__notes__")
+    assert raised.value.__notes__ == [f"hint: {raised.value.hint}"]
 
 
 def test_the_readme_the_package_and_the_message_name_the_same_pythons():

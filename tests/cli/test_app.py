@@ -608,7 +608,7 @@ def test_an_app_does_not_take_over_the_topics_of_one_with_a_similar_name(
         shop.send("orders", 1)
         wait_until(holds(module.sizes, "1", 1), what="counted")
     other = Shop(shop.bootstrap, tmp_path, f"{shop.name}-eu")
-    with pytest.raises(FlowlogError, match=f"belongs to the app {shop.name}$"):
+    with pytest.raises(FlowlogError, match=f"belongs to the app {shop.name}\n"):
         check_start(
             Cluster(ClientSettings(bootstrap=shop.bootstrap)), load_app(other.file).topology()
         )
