@@ -141,6 +141,7 @@ class Child:
         read_errors: bool = False,
         output: IO[bytes] | None = None,
         secrets: Mapping[str, str] | None = None,
+        variables: Mapping[str, str] | None = None,
     ) -> None:
         """Start it.
 
@@ -151,16 +152,17 @@ class Child:
             remove_when_orphaned: a folder that it deletes when the parent was killed.
             output: where its output and errors go; this process's own unless given.
             secrets: properties that it gets through a pipe, in place of `-X`.
+            variables: added to its environment.
         """
         self.name = name
-        variables = options.child_environment() | environment(remove=remove_when_orphaned)
+        own = options.child_environment() | environment(remove=remove_when_orphaned)
         self._process = subprocess.Popen(
             # -P: a user's queue.py in the current folder must not shadow Python's own.
             [sys.executable, "-P", "-m", "flowlog", *arguments],
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=subprocess.PIPE if read_errors else output,
-            env={**os.environ, **variables, SECRETS: "1" if secrets else ""},
+            env={**os.environ, **own, **(variables or {}), SECRETS: "1" if secrets else ""},
             start_new_session=True,
         )
         if secrets:
