@@ -61,6 +61,7 @@ class Console:
             "allows_changes": self._endpoints.allows_changes(request),
             "has_login": self.context.settings.http.has_token,
             "is_connected": sample is not None,
+            "late_seconds": sampler.late_s(),
             "failure": error and error_document(error),
         }
         return JSONResponse(status, headers={"cache-control": "no-store"})

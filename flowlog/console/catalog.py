@@ -11,11 +11,18 @@ from typing import Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import Broker, PartitionState
 from flowlog.client.settings import Address
+from flowlog.streams.topology.names import RESET_SUFFIX
 
 INTERVAL_MIN_S: Final = 2.0
 INTERVAL_MAX_S: Final = 60.0
 PARTITIONS_PER_S: Final = 500
 """How many partitions the console asks about per second, on average."""
+_OF_APPS: Final = ("-changelog", "-repartition", "-dlq-replays", ".versions", RESET_SUFFIX)
+
+
+def is_internal(topic: str) -> bool:
+    """Whether brokers or apps keep it for themselves."""
+    return topic.startswith("__") or topic.endswith(_OF_APPS)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,13 +9,14 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from flowlog.client.cluster import Cluster
+from flowlog.client.cluster import Cluster, probe
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
-from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.errors import NO_COORDINATOR, ClientError, is_transient
 from flowlog.client.groups import GroupSummary, list_groups
 from flowlog.client.many_commits import Commits, commits_of_groups
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.unread import Unread, unread_records
+from flowlog.client.wire_client import PICK_S
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 
@@ -94,6 +95,7 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
     partitions = tuple(catalog.partitions())
     state = ClusterState(catalog.cluster_id, None, catalog.brokers, partitions, ())
     sample = Sample(SystemClock().now_ms(), catalog, state)
+    unreachable = _unreachable(sample)
     with _part(sample, "brokers"):
         _read_quorum(cluster, sample)
     sample.problems += [
@@ -104,10 +106,14 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
     summaries: Collection[GroupSummary] = ()
     commits: Mapping[str, Commits] = {}
     with _part(sample, "groups") as errors:  # Before the ends, so that no commit is past them.
+        if unreachable:
+            message = f"the list would be incomplete: broker {min(unreachable)} cannot be reached"
+            raise ClientError(message, code=NO_COORDINATOR)
         summaries = list_groups(cluster)
         commits = commits_of_groups(cluster, [one.group_id for one in summaries])
     sample.groups_error = errors[0] if errors and not summaries else None
-    led = [Partition(one.topic, one.partition) for one in partitions if one.leader is not None]
+    silent = {None, *unreachable}
+    led = [Partition(one.topic, one.partition) for one in partitions if one.leader not in silent]
     lags: Mapping[str, Mapping[Partition, Unread]] = {}
     with _part(sample, "offsets"):
         sample.ends, sample.ends_s = end_offsets(cluster, led), time.monotonic()
@@ -134,6 +140,18 @@ def _part(sample: Sample, subject: str) -> Iterator[list[FlowlogError]]:
     except FlowlogError as error:
         errors.append(error)
         sample.problems.append(Problem("unreadable", subject, str(error)))
+
+
+def _unreachable(sample: Sample) -> set[int]:
+    """The brokers that accept no connection. Each request to one would use up its time limit."""
+    found = set()
+    for broker in sample.catalog.brokers:
+        try:
+            probe((broker.address,), PICK_S)
+        except ClientError as error:
+            found.add(broker.node_id)
+            sample.problems.append(Problem("unreachable", f"broker {broker.node_id}", str(error)))
+    return found
 
 
 def _read_quorum(cluster: Cluster, sample: Sample) -> None:

@@ -13,7 +13,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 
-from .catalog import INTERVAL_MIN_S, CatalogCache
+from .catalog import INTERVAL_MIN_S, CatalogCache, is_internal
 from .history import History, Key
 from .sample import Sample, take_sample
 
@@ -25,6 +25,7 @@ FIRST_RATE_S: Final = 1.0
 REST: Final = 4
 """A pause is at least so many times as long as its sample took, up to `REST_MAX_S`."""
 REST_MAX_S: Final = 15.0
+LATE_S: Final = 5.0
 STOP_WAIT_S: Final = 2.0
 WAIT_S: Final = 25.0
 TREND_POINTS: Final = 40
@@ -44,6 +45,8 @@ class Sampler:
         self._sample: Sample | None = None
         self._thread: threading.Thread | None = None
         self._looked_s = -inf
+        self._started_s = inf
+        """Of the sample that is being taken."""
         self._wanted = 0
         """Counts the calls of `forget`. A sample that began before one is not handed out."""
 
@@ -71,6 +74,11 @@ class Sampler:
                 error = self.error or ClientError("the cluster is slow to respond", code=TIMED_OUT)
                 raise error.with_traceback(None)
             return self._sample
+
+    def late_s(self) -> float:
+        """How long the next sample has taken so far, if that is unusually long; else 0."""
+        sample, taken_s = self._sample, time.monotonic() - self._started_s
+        return taken_s if sample and taken_s > LATE_S + sample.catalog.interval_s else 0.0
 
     def forget(self) -> None:
         """Take the next sample at once, and let readers wait for it."""
@@ -102,11 +110,13 @@ class Sampler:
         before: Sample | None = None
         while True:
             wanted, pause_s = self._wanted, INTERVAL_MIN_S
-            started_s = time.monotonic()
+            started_s = self._started_s = time.monotonic()
             outcome = self._take(before)
+            self._started_s = inf
             sample = outcome if isinstance(outcome, Sample) else None
             if sample is not None:
                 rest_s = min(REST * (time.monotonic() - started_s), REST_MAX_S)
+                rest_s = 0.0 if sample.problems else rest_s  # It has waited, not worked.
                 pause_s = max(sample.catalog.interval_s, rest_s) if before else FIRST_RATE_S
             with self._changed:
                 self.error = outcome if isinstance(outcome, FlowlogError) else None
@@ -146,7 +156,7 @@ def _numbers(sample: Sample) -> dict[Key, float | None]:
         numbers["lag", name], numbers["lag_seconds", name], _ = group.lag()
         numbers["read", name] = group.rate
     if sample.rates:
-        own = (rate for topic, rate in sample.rates.items() if not topic.startswith("__"))
+        own = (rate for topic, rate in sample.rates.items() if not is_internal(topic))
         numbers["written", ""] = sum(own)
         numbers["all_read", ""] = sum(group.rate or 0.0 for group in sample.groups.values())
     return numbers

@@ -3,7 +3,7 @@
 import json
 import time
 
-from tests.e2e.waiting import DEADLINE_S
+DEADLINE_S = 90
 
 
 class Api:

@@ -26,6 +26,7 @@ def test_a_dead_broker_is_named_and_its_partitions_are_left_out_with_a_word(flow
         assert home["verdict"].startswith("All is well: all 3 brokers are up")
 
         flowlog_cluster.brokers[3].kill()
+        api.get_when(lambda home: home["verdict"].startswith("Broker 3 "), "home")
         wanted = {"Broker 3 is down", "1 partition has no leader"}
         home = api.get_when(lambda home: wanted <= {p["text"] for p in home["problems"]}, "home")
         assert (home["health"], home["broker_count"]) == ("error", 2)

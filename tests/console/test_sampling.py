@@ -85,3 +85,17 @@ def test_groups_that_cannot_be_listed_are_an_error_and_not_an_empty_list(watchin
     assert [(one.problem, one.subject) for one in taken.problems] == [("unreadable", "groups")]
     with pytest.raises(ClientError, match="cannot list groups"):
         taken.read_groups()
+
+
+@pytest.mark.e2e
+def test_a_sample_that_hangs_makes_the_last_one_late(watching, monkeypatch):
+    monkeypatch.setattr(sampler, "FIRST_RATE_S", 0.2)
+    watching.latest()
+    answer = threading.Event()
+    monkeypatch.setattr(sample, "list_groups", lambda _cluster: answer.wait() and ())
+    monkeypatch.setattr(sampler, "LATE_S", -watching.latest().catalog.interval_s)
+    try:
+        wait_until(lambda: watching.late_s() > 0, what="late")
+    finally:
+        answer.set()
+    wait_until(lambda: watching.late_s() == 0, what="on time")

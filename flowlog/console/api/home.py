@@ -10,11 +10,11 @@ from flowlog.client.cluster_admin import Problem
 from flowlog.streams.runtime.activity.summary import AppActivity
 from flowlog.text_values import plural
 
+from ..catalog import is_internal
 from ..context import Context
 from ..sample import GroupSample, Sample
 from .apps import app_row, read_all
 from .groups import group_row
-from .topics import is_internal
 
 ROWS: Final = 5
 APPS_MAX: Final = 50
@@ -41,6 +41,9 @@ def home(context: Context) -> dict[str, Any]:
     activities = read_all(context, asked)
     findings = [*_of_cluster(sample.problems), *_of_groups(sample, apps)]
     findings += [found for one in activities for found in _of_workers(one, sample.at_ms)]
+    if late_s := context.sampler.late_s():
+        detail = f"No answer for {late_s:.0f} s. What you see is from before."
+        findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
     findings.sort(key=lambda one: one.severity != "error")
     behind = [group for group in sample.groups.values() if group.lag().lag]
     behind.sort(key=lambda group: (group.lag().lag_seconds or 0.0, group.lag().lag), reverse=True)
@@ -90,6 +93,9 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
             yield Finding("error", "The cluster has no controller", one.detail, "brokers")
         elif one.problem == "unreadable":
             yield Finding("error", f"The {one.subject} cannot be read", one.detail, "brokers")
+        elif one.problem == "unreachable":
+            text = f"{one.subject.capitalize()} cannot be reached"
+            yield Finding("error", text, one.detail, "brokers")
         elif one.problem == "broker-away":
             yield Finding("error", f"{one.subject.capitalize()} is down", one.detail, "brokers")
         else:

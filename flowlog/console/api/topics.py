@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
@@ -16,18 +16,12 @@ from flowlog.client.log_dirs import describe_log_dirs
 from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
 from flowlog.errors import FlowlogError
-from flowlog.streams.topology.names import RESET_SUFFIX, dlq_topic, name_and_version
+from flowlog.streams.topology.names import dlq_topic, name_and_version
 from flowlog.text_values import plural
 
+from ..catalog import is_internal
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged
-
-_OF_APPS: Final = ("-changelog", "-repartition", "-dlq-replays", ".versions", RESET_SUFFIX)
-
-
-def is_internal(topic: str) -> bool:
-    """Whether brokers or apps keep it for themselves."""
-    return topic.startswith("__") or topic.endswith(_OF_APPS)
 
 
 def list_topics(

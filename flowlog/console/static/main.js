@@ -2,7 +2,7 @@
 
 import { Button, Icon, Page } from "./components/basics.js";
 import { Dialog, Shell } from "./components/dialogs.js";
-import { Empty, Failure } from "./components/states.js";
+import { Empty, Failure, Notice } from "./components/states.js";
 import { useApi } from "./lib/api.js";
 import { href, navigate, useRoute } from "./lib/router.js";
 import { toggleTheme } from "./lib/theme.js";
@@ -152,6 +152,8 @@ function Console() {
       </div>
     </aside>
     <main class="stack">
+      ${status.data?.late_seconds > 0 &&
+      html`<${Notice} tone="warn">The cluster is slow to respond. Rates, lag and replicas are out of date.<//>`}
       <${Content} key=${place} page=${section?.pages[names.length] ?? NotFound} names=${names} query=${query} />
     </main>
     <div class="toasts" role="status">

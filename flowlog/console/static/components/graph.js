@@ -87,7 +87,7 @@ function Topic({ topic, flow, style }) {
   return html`<a class="node topic ${topic.role}" style=${style} href=${link} title=${topic.name}>
     <span class="node-title"><${Icon} name="layers" /><b>${topic.name}</b></span>
     <span class="node-numbers">
-      <span>${format.rate(flow.read ?? flow.written)}</span>
+      <span title=${flow.read == null ? "With transaction markers" : null}>${format.rate(flow.read ?? flow.written)}</span>
       <span>${flow.lag > 0 ? `lag ${format.short(flow.lag)}` : topic.role.replace("_", " ")}</span>
     </span>
   </a>`;

@@ -69,7 +69,7 @@ function Overview({ home }) {
       ["Partitions", format.count(home.partition_count)],
       ["Groups", format.count(home.group_count)],
     ]} />
-    <${Card} title="Throughput" note="records and transaction markers">
+    <${Card} title="Throughput" note="with transaction markers, without internal topics">
       <${Chart} times=${times} show=${format.rate}
         series=${[
           { label: "Written", values: written },
