@@ -527,9 +527,8 @@ class Connection(asyncio.BufferedProtocol):
         return False
 
     async def _answer_bare(self, answer: Awaitable[tuple[bytes, int]]) -> None:
-        with suppress(
-            KafkaError
-        ):  # Without a header there is no error code; the connection closes.
+        # Without a header there is no place for an error code: the connection only closes.
+        with suppress(KafkaError):
             reply, _ = await answer
             self._responses += (size_before(len(reply)), reply)
         self._begin_turn()

@@ -83,6 +83,8 @@ def test_the_shipped_file_means_one_broker_on_loopback(load, caplog) -> None:
         f"{JOIN}=\n{VOTERS}=1@kafka:9093",
         "listeners=internal://:9092,CONTROLLER://:9093\nadvertised.listeners=INTERNAL://a:1\n"
         "listener.security.protocol.map=INTERNAL:PLAINTEXT\ninter.broker.listener.name=INTERNAL",
+        "ssl.client.auth=\nsasl.enabled.mechanisms=\nsasl.mechanism.controller.protocol=\n"
+        "listener.name.a.sasl.jaas.config=\nsecurity.inter.broker.protocol=plaintext",
         "authorizer.class.name=\nsecurity.inter.broker.protocol=PLAINTEXT",
     ],
 )

@@ -175,8 +175,8 @@ NODE_KEYS: Final = (
         "security.inter.broker.protocol",
         ConfigType.STRING,
         None,
-        "Another way to name the inter-broker listener, if that is named after its protocol.",
-        choices=("", *PROTOCOLS),
+        f"Chooses the inter-broker listener by its protocol: {', '.join(PROTOCOLS)}.",
+        pattern=f"(?i){'|'.join(PROTOCOLS)}",
     ),
     *(
         ConfigKey(
@@ -201,3 +201,8 @@ NODE_KEYS: Final = (
 
 PER_LISTENER: Final = frozenset({"max.connections", *(key.name for key in TLS_KEYS + SASL_KEYS)})
 SECURITY_KEYS: Final = (*TLS_KEYS, *SASL_KEYS, *NODE_KEYS)
+UNSET_IF_EMPTY: Final = frozenset(key.name for key in SECURITY_KEYS) - {
+    "ssl.endpoint.identification.algorithm",
+    "sasl.enabled.mechanisms",
+}
+"""Templates leave such settings empty. For the other two, empty is a value."""

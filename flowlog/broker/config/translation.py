@@ -19,7 +19,7 @@ from .broker_keys import BROKER_KEYS
 from .keys import find_key
 from .listener_translation import QUORUM, moved_listener, translate_listeners
 from .listeners import ADVERTISED, CONTROLLER_NAMES, LISTENERS, PREFIX, words
-from .security_keys import MECHANISMS, PER_LISTENER
+from .security_keys import MECHANISMS, PER_LISTENER, UNSET_IF_EMPTY
 from .unused_keys import IGNORED_KEYS, find_refused
 
 CLUSTER_HINT: Final = "name its nodes with --voters ID@HOST:PORT,... or --join HOST:PORT"
@@ -76,6 +76,9 @@ def _check_keys(result: Translation) -> None:
     known = {**IGNORED_KEYS, **BROKER_KEYS}
     for name, text in tuple(result.settings.items()):
         general = _general_name(name)
+        if general in UNSET_IF_EMPTY and not text.strip():
+            del result.settings[name]
+            continue
         if general in BROKER_KEYS:
             BROKER_KEYS[general].validate(text)
             continue

@@ -36,12 +36,13 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     ) -> None:
         """`read_buffer` may be shared. `on_secured` gets the client's certificate, if it has one."""
         super().__init__()
-        self._protocol = protocol
+        self._protocol: Any = protocol
         self._read_buffer = read_buffer
         self._on_secured = on_secured
         self._on_failure = on_failure
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        # Any: the stubs do not know that `read` with a buffer returns a count.
+        self._tls: Any = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._is_secured = False
         self._is_at_eof = False
 
@@ -93,10 +94,10 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def _decrypt(self) -> None:
         """Hand over all complete records, even if that pauses reading: the read buffer bounds them."""
         incoming, protocol = self._incoming, self._protocol
-        read, pending = cast(Any, self._tls.read), self._tls.pending
+        read, pending = self._tls.read, self._tls.pending
         has_more, is_at_eof = bool(incoming.pending), False
         while has_more and not self._socket.is_closing():
-            buffer = cast(memoryview, protocol.get_buffer(-1))
+            buffer = protocol.get_buffer(-1)
             filled, size = 0, len(buffer)
             try:
                 while has_more and filled < size:
