@@ -6,6 +6,7 @@ them into a `ClientError` with a stable code, a hint and a command to try.
 
 from __future__ import annotations
 
+import re
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Final
 
@@ -59,6 +60,9 @@ _CODES: Final[Mapping[str, str]] = {
     "MSG_SIZE_TOO_LARGE": "RECORD_TOO_LARGE",
     "_INVALID_ARG": "CONFIG",
 }
+
+_CUT_OFF: Final = re.compile("failed: Local: (Timed out|Broker transport failure|Broker handle)")
+"""librdkafka reports a login that got no answer like one that was refused."""
 
 _WHILE_MOVING: Final = (
     "NOT_LEADER_FOR_PARTITION",
@@ -140,6 +144,8 @@ def is_transient(error: ClientError) -> bool:
 def code_of(error: KafkaError) -> str:
     """The stable code of a librdkafka error: ours where it has one, else the protocol's name."""
     name = str(error.name())
+    if name == "_AUTHENTICATION" and _CUT_OFF.search(error.str()):
+        return CANNOT_CONNECT
     return _CODES.get(name, name.lstrip("_"))
 
 

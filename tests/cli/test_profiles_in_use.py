@@ -42,6 +42,20 @@ def test_a_profile_that_does_not_exist_is_refused(run, command):
         Path("flowlog.toml").touch()
 
 
+@pytest.mark.parametrize("command", ["topics list", "cluster health --watch"])
+@pytest.mark.parametrize("protocol", ["ssl", "sasl_plaintext"])
+def test_a_secured_client_is_told_that_the_listener_is_open(run, flowlog_broker, command, protocol):
+    Path("flowlog.toml").write_text(f"""
+        [client]
+        bootstrap = "{flowlog_broker.bootstrap}"
+        security.protocol = "{protocol}"
+        sasl = {{mechanism = "PLAIN", username = "ada", password = "secret"}}
+    """)
+    code, _, err = run(*command.split())
+    assert code == 3
+    assert f"expects the security protocol plaintext, but this client uses {protocol}" in err
+
+
 def test_a_terminal_is_asked_for_the_password_once(monkeypatch):
     answers = ["secret"]
     monkeypatch.setattr(getpass, "getpass", lambda _prompt: answers.pop())

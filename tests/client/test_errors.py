@@ -88,3 +88,16 @@ def test_a_replaced_client_lives_until_its_requests_have_timed_out(
 def test_a_new_topic_is_waited_for_if_a_broker_does_not_know_it_yet() -> None:
     call = Mock(side_effect=[topic_not_found("new", []), "found"])
     assert with_new_topic(Cluster(ClientSettings()), call) == "found"
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("SaslAuthenticateRequest failed: Local: Timed out in queue", "CANNOT_CONNECT"),
+        ("mechanism handshake failed: Local: Broker transport failure", "CANNOT_CONNECT"),
+        ("mechanism handshake failed: Broker: Unsupported SASL mechanism", "AUTH_FAILED"),
+        ("Authentication failed: Invalid username or password", "AUTH_FAILED"),
+    ],
+)
+def test_a_login_that_was_cut_off_is_not_a_refused_one(text: str, code: str) -> None:
+    assert client_error(KafkaError(KafkaError._AUTHENTICATION, text), "log in").code == code

@@ -223,6 +223,7 @@ def test_commands_and_workers_work_with_each_login(flowlog, tmp_path, profile):
     assert "127.0.0.1" in flowlog(f"cluster info {chosen}")
 
 
+@pytest.mark.slow
 def test_an_idle_worker_outlives_its_tokens(broker, flowlog, tmp_path):
     """The broker ends a session with its token, so each client has to get new ones."""
     expiries = []

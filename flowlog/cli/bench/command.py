@@ -151,7 +151,7 @@ def produce_command(
     A megabyte is 1,048,576 bytes, as in Kafka's tools. Python's overhead is about two
     microseconds a record.
     """
-    from .loads import ProduceLoad
+    from .loads import ProduceLoad, writing_to
 
     if warmup_records >= num_records:
         raise click.UsageError("--warmup-records must be fewer than --num-records")
@@ -168,7 +168,9 @@ def produce_command(
         report=chosen.note,
         reporting_interval_s=reporting_interval / 1000,
     )
-    show_result(chosen, PRODUCE, load.run(payloads))
+    with writing_to(topic):
+        result = load.run(payloads)
+    show_result(chosen, PRODUCE, result)
     if load.failed_count:
         error = load.first_error or FlowlogError("no response in time", code="TIMED_OUT")
         raise FlowlogError(
@@ -270,19 +272,20 @@ def latency_command(
     props: tuple[str, ...],
 ) -> int:
     """Measure end-to-end latency, one record at a time."""
-    from .loads import latency_load
+    from .loads import latency_load, writing_to
 
     chosen = options.current()
     chosen.properties.extend(props)
     cluster = _cluster_with(chosen, topic, partitions)
-    result = latency_load(
-        cluster,
-        topic,
-        num_records=num_records,
-        warmup_records=warmup_records,
-        record_size=record_size,
-        acks=producer_acks,
-    )
+    with writing_to(topic):
+        result = latency_load(
+            cluster,
+            topic,
+            num_records=num_records,
+            warmup_records=warmup_records,
+            record_size=record_size,
+            acks=producer_acks,
+        )
     show_result(chosen, LATENCY, result)
     return ExitCode.OK
 

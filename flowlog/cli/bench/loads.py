@@ -9,11 +9,12 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import count, cycle, islice
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError, reading_error, writing_error
+from flowlog.client.errors import ClientError, fatal_error, reading_error, writing_error
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import new_client
 from flowlog.errors import ConfigError, FlowlogError
@@ -23,6 +24,17 @@ from .statistics import BYTES_PER_MB, Latencies, Throttle, rates
 
 Report = Callable[[str], None]
 """Receives a progress line."""
+
+
+@contextmanager
+def writing_to(topic: str) -> Iterator[None]:
+    """Raises `ClientError` if a producer fails for good within the block."""
+    from confluent_kafka import KafkaException
+
+    try:
+        yield
+    except (KafkaException, SystemError) as error:
+        raise writing_error(fatal_error(error), topic) from None
 
 
 def bench_producer(cluster: Cluster, on_delivery: Callable[[Any, Any], None], **own: Any) -> Any:

@@ -12,6 +12,7 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
+from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime import process
@@ -156,7 +157,9 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
         state_dir=Path("state"),
         http=None,
         client_config={"linger.ms": "1"},
+        standbys=False,
         state_memory=None,
+        access=HttpSettings(),
     )
     [stop] = mocks.Worker().run.call_args.args
     assert (stop.is_set(), mocks.configure_logging.called) == (True, False)
