@@ -4,6 +4,7 @@ GET /           the console
 GET /metrics    the broker's metrics, for Prometheus
 GET /livez      200 while the broker starts or its event loop answers, else 503
 GET /readyz     200 once it serves clients and its replicas have caught up, else 503 with the reason
+/subjects, /schemas …    the schema registry
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import accumulate
 from typing import Final
 
@@ -30,9 +31,13 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
+from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import resolve_settings
 from flowlog.console.mount import MountedConsole, chosen_mode
 from flowlog.logs import configure_logging
+from flowlog.ports import is_loopback
+from flowlog.registry.server.routes import RegistryApp
+from flowlog.registry.server.store import Store
 from flowlog.web.metrics import metrics_route
 from flowlog.web.server import WebServer
 
@@ -52,11 +57,16 @@ def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[Ba
     Called once, when the broker serves. The first route that matches wins, so an app at
     `Mount("", app)` goes last. `stack` is closed before the server stops.
     """
-    if (mode := chosen_mode()) == "off":
-        return [Route("/", lambda _: RedirectResponse("metrics"))]
-    console = MountedConsole(resolve_settings(bootstrap), mode=mode, host=server.host)
+    settings, mode = resolve_settings(bootstrap), chosen_mode()
+    store = stack.enter_context(closing(Store(Cluster(settings))))
+    # A console that anyone may write with can write the registry's topic too.
+    may_change = server.access.has_token or is_loopback(server.host) or mode == "read-write"
+    registry = RegistryApp(store, may_change=may_change).routes()
+    if mode == "off":
+        return [*registry, Route("/", lambda _: RedirectResponse("metrics"))]
+    console = MountedConsole(settings, mode=mode, host=server.host)
     stack.callback(console.close)
-    return [Mount("", console)]
+    return [*registry, Mount("", console)]
 
 
 class BrokerRoutes(Collector):

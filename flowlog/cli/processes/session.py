@@ -63,6 +63,7 @@ class DevSession:
         self.is_temporary = data_dir is None
         self.bootstrap = ""
         self.http = ""
+        self.registry = ""
         self.broker_urls: list[str] = []
         self._broker_http = broker_http
         self.worker: Child | None = None
@@ -100,6 +101,7 @@ class DevSession:
             ["worker", app, *addresses, "--state-dir", state_dir],
             self.events,
             output=self._output,
+            variables={"FLOWLOG_REGISTRY": self.registry} if self.registry else None,
         )
 
     def stop_worker(self) -> None:
