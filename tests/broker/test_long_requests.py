@@ -145,9 +145,8 @@ async def test_others_have_their_turn_while_all_groups_are_listed(
 
 
 WHOLE: Final = {
+    "alter_user_scram_credentials": "a user must not be in both of its lists",
     "consumer_group_heartbeat": "names become a set",
-    "create_acls": "refused as a whole",
-    "delete_acls": "refused as a whole",
     "describe_client_quotas": "the first kind that stands twice is an error",
     "describe_log_dirs": "a look at a dictionary for each topic",
     "describe_topic_partitions": "comes in pages",
