@@ -239,3 +239,17 @@ def test_dev_names_its_registry_to_the_app(tmp_path):
             assert run(broker, "consume", "framed", "--from", "start", "-n", "1") == '"hi"\n'
         finally:
             dev.terminate()
+
+
+def test_worker_processes_serve_a_table_that_keeps_the_writers_bytes(broker, tmp_path):
+    app = fl.App("pages", registry=broker.registry, partitions=2)
+    topic = app.topic("pages", value=fl.avro(Visit))
+    table = app.table(topic)
+    with (
+        app.start(broker.bootstrap, processes=2, http="127.0.0.1:0", state_dir=str(tmp_path)),
+        app.connect(broker.bootstrap) as client,
+    ):
+        for number in range(4):
+            client.send(topic, Visit("/", number), key=str(number))
+        client.caught_up()
+        assert [client.get(table, str(number)).count for number in range(4)] == [0, 1, 2, 3]

@@ -40,7 +40,7 @@ def test_servers_that_write_at_once_give_no_id_twice_and_read_each_others_writes
             assert fresh.get(f"/schemas/ids/{schema_id}/schema").json()["size"] == number
 
 
-def test_a_server_that_was_overtaken_while_it_decided_decides_again():
+def test_a_server_that_was_overtaken_while_it_decided_decides_again(caplog):
     with (
         fl.Broker() as broker,
         serving(broker.bootstrap) as slow,
@@ -54,6 +54,7 @@ def test_a_server_that_was_overtaken_while_it_decided_decides_again():
             return decision
 
         assert slow.store.change(decide).id == 3
+    assert "Fatal" not in caplog.text
 
 
 def test_a_topic_that_would_lose_schemas_is_not_written():

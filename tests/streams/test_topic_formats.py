@@ -326,3 +326,74 @@ def test_protobuf_messages_are_stored_shown_and_told_apart(tmp_path):
         assert msgspec.json.encode(shown) == b'{"value":{"item":{"name":"pen"},"size":0}}'
         with pytest.raises(ProcessingError, match="a message Empty, not Cart"):
             t.send_raw("in", other.value_serde.encode(module.Empty()))
+    with unpack_app(pack_app(app)).test() as t:
+        t.send("carts", cart, key="k")
+        t.send("in", cart)
+
+
+def test_tables_of_formatted_topics_join_each_other_and_keep_history():
+    app = fl.App("shop")
+    orders = app.table("orders", value=fl.avro(Order))
+    visits = app.table("visits", key=int, value=fl.avro(Visit))
+    rekeyed = app.table("rekeyed", key=fl.avro(int), value=fl.avro(Visit))
+
+    def pages(left, right, **options):
+        def page(_, visit: Visit) -> str:
+            return visit.page
+
+        return app.join(left, right, **options)(page)
+
+    by_key = pages(visits, rekeyed, name="by-key")
+    by_fk = pages(orders, visits, name="by-fk", fk=lambda order: order.customer)
+    by_rekeyed_fk = pages(orders, rekeyed, name="rekeyed-fk", fk=lambda order: order.customer)
+    pages(app.topic("asked", key=fl.avro(int), value=str), visits, history="1d", to="then")
+    counts = visits.by(lambda visit: visit.page, name="by-page").count(name="counts")
+    with app.test(partitions=2) as t:
+        t.send(visits, Visit(1, 1.0, "/a"), key=7, timestamp=10)
+        t.send(visits, Visit(1, 1.0, "/b"), key=7, timestamp=30)
+        t.send(rekeyed, Visit(1, 1.0, "/c"), key=7, timestamp=30)
+        t.send(orders, Order(7), key="o", timestamp=30)
+        t.send("asked", "?", key=7, timestamp=20)
+        t.restart(wipe_state=True)
+        found = by_key.get(7), by_fk.get("o"), by_rekeyed_fk.get("o"), counts.get("/b")
+        assert [asyncio.run(one) for one in found] == ["/c", "/b", "/c", 1]
+        assert [record.value for record in t.read("then")] == ["/a"]
+
+
+def test_a_backfill_and_a_pattern_read_formatted_keys():
+    def shop():
+        app = fl.App("shop")
+        visits = app.topic("visits", key=fl.avro(int), value=fl.avro(Visit))
+        visits.to("copy")
+        app.topics_matching("in-.*", key=fl.avro(int), value=fl.msgpack(Visit)).to("matched")
+        return app, visits
+
+    (before, _), (after, visits) = shop(), shop()
+    counts = visits.count(name="counts", backfill=True)
+    with before.test() as t:
+        t.send("visits", Visit(1, 1.0), key=7)
+        t.send("in-1", Visit(1, 1.0), key=8)
+        assert [record.key for record in t.read_raw("matched")] == [b"8"]
+        t.deploy(after)
+        t.send("visits", Visit(1, 1.0), key=7)
+        assert asyncio.run(counts.get(7)) == 2
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+def test_a_dead_letter_with_a_formatted_key_is_replayed(has_state):
+    app, broken = fl.App("shop", on_error=fl.dlq()), [True]
+    visits = app.topic("visits", key=fl.avro(int), value=fl.avro(Visit))
+
+    def plain(visit: Visit, ctx: fl.Ctx) -> str:
+        assert not broken
+        return f"{ctx.key} {visit.at}"
+
+    def stateful(visit: Visit, ctx: fl.Ctx, state: fl.State[int]) -> str:
+        return plain(visit, ctx)
+
+    app.stream(visits, to="out")(stateful if has_state else plain)
+    with app.test() as t:
+        t.send(visits, Visit(1, 1.0), key=7)
+        broken.clear()
+        t.replay(*t.dead_letters())
+        assert [(record.key, record.value) for record in t.read("out")] == [(7, "7 1")]

@@ -173,6 +173,7 @@ class Store:
             "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
             "message.max.bytes": 16 << 20,  # The topic decides.
             "linger.ms": 0,
+            "log_level": 0,  # It logs being fenced as fatal. Its errors reach us as exceptions.
             "retry.backoff.ms": 10,
             "allow.auto.create.topics": False,
         }
