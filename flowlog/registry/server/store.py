@@ -43,6 +43,13 @@ _PARTITION: Final = Partition(TOPIC, 0)
 _POLL_S: Final = 0.005
 
 
+class _QuietLog:
+    """librdkafka logs being fenced as fatal. The producer's errors also come as exceptions."""
+
+    def log(self, _level: int, form: str, *arguments: object) -> None:
+        log.debug(form, *arguments)
+
+
 class Store:
     """Thread-safe. It connects on first use, and the first write creates the topic."""
 
@@ -173,7 +180,7 @@ class Store:
             "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
             "message.max.bytes": 16 << 20,  # The topic decides.
             "linger.ms": 0,
-            "log_level": 0,  # It logs being fenced as fatal. Its errors reach us as exceptions.
+            "logger": _QuietLog(),
             "retry.backoff.ms": 10,
             "allow.auto.create.topics": False,
         }
