@@ -46,6 +46,15 @@ def test_the_broker_benchmark_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_broker_benchmark_runs_with_tls_a_login_and_acls() -> None:
+    table = _run("benchmarks.broker", "--secure", "--only", "1024 B, 1 partition")
+
+    assert "acks=all: consume |" in table
+    assert "acks=all: fetch |" in table
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_benchmark_of_worker_metrics_prints_their_cost() -> None:
     assert "metrics cost" in _run("benchmarks.worker_metrics")
 
@@ -66,6 +75,12 @@ def test_the_benchmark_of_commands_prints_its_table() -> None:
 @pytest.mark.thorough
 def test_the_benchmark_of_metrics_prints_its_table() -> None:
     assert "| 20 topics: a scrape |" in _run("benchmarks.metrics")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
+def test_the_benchmark_of_the_console_prints_its_table() -> None:
+    assert "| 20 topics: a page of the list |" in _run("benchmarks.console")
 
 
 @pytest.mark.e2e
@@ -106,3 +121,9 @@ def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> 
 
     for job in ("map to a topic", "count per key", "tumbling sum, on close", "restore of a store"):
         assert f"| {job}" in table
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
+def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
+    assert "\n| 10 | " in _run("benchmarks.acl_change")
