@@ -9,6 +9,7 @@ A small Produce request on an idle connection is appended together with those of
 (`SmallProduces`); requests that follow it are treated as behind any other that waits.
 On a secured listener the connection is locked, and serves only the handshake, while its `Login` says so.
 A client that does not read its responses, or sends faster than it is served, is paused.
+While a client is muted for exceeding a quota (`throttling`), its requests wait in the connection.
 
 Most of a large request is read straight into a buffer of its own, from which it is written to the log
 and sent to the followers.
@@ -31,6 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from flowlog.broker import long_requests
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Client, ClientListener, RequestContext, Services
 from flowlog.broker.handlers.common.listener_apis import HANDSHAKE, is_served_on
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
@@ -41,6 +43,7 @@ from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
 from flowlog.records.batch import Buffer
 from flowlog.wire.framing import (
+    SIZE_BYTES,
     FrameReader,
     HeaderReader,
     RequestHeader,
@@ -106,6 +109,9 @@ class Connection(asyncio.BufferedProtocol):
         if not (listener.is_for_clients and listener.is_for_controllers):
             self._apis = {k: api for k, api in self._apis.items() if is_served_on(listener, k)}
         self._listener = listener
+        self._quotas = services.metadata.quotas
+        self._mute_timer: asyncio.TimerHandle | None = None
+        """Set while a request waits because the client is muted."""
         self._login = login
         self._is_locked = login is not None
         self._spawn = spawn
@@ -192,7 +198,8 @@ class Connection(asyncio.BufferedProtocol):
         is_idle = not (
             self._busy or self._write_paused or self._is_locked or self._frames.pending_bytes
         )
-        if not is_idle or (request := self._small_reader.read(data)) is None:
+        request = self._small_reader.read(data) if is_idle else None
+        if request is None or (self._quotas and self._is_limited(data)):
             self._receive(self._frames.split(data))
             return
         is_alone = self._services.last_client is self.client  # Then it has nobody to wait for.
@@ -269,6 +276,8 @@ class Connection(asyncio.BufferedProtocol):
             if isinstance(response, Parked):
                 response.end_wait()
         self._parked.close()
+        if self._mute_timer is not None:
+            self._mute_timer.cancel()
         if self._login is not None:
             self._login.close()
         self._services.last_client = None
@@ -318,8 +327,18 @@ class Connection(asyncio.BufferedProtocol):
         """Close once the current request is answered; later ones get no response."""
         self._draining = True
         self._waiting.clear()
-        if not self._busy:
+        if self._mute_timer is not None:
+            self.unmute()
+        elif not self._busy:
             self._close()
+
+    def unmute(self) -> None:
+        """Serve the client's next request without delay."""
+        self.client.muted_until_ms = 0
+        if self._mute_timer is not None:
+            self._mute_timer.cancel()
+            self._loop.call_soon(self._begin_turn)
+            self._mute_timer = None
 
     def abort(self) -> None:
         """Close now."""
@@ -405,6 +424,8 @@ class Connection(asyncio.BufferedProtocol):
                     return
             if int.from_bytes(self._waiting[0][:2]) != PRODUCE or self._transport.is_closing():
                 return
+            if self._quotas and throttling.muted_ms(self.context):
+                return
             self._serve(self._waiting.popleft())
 
     def _regulate_reading(self) -> None:
@@ -456,6 +477,8 @@ class Connection(asyncio.BufferedProtocol):
         Raises:
             ProtocolError: the frame is no request that this broker can answer.
         """
+        if self._quotas and self._wait_if_muted(frame):
+            return
         if self._is_locked and self._serve_locked(frame):
             return
         header, body_start = self._headers.read(frame)
@@ -466,7 +489,7 @@ class Connection(asyncio.BufferedProtocol):
         if not api.min_served_version <= version <= api.max_version:
             self._answer_unsupported_version(header, api)
             return
-        if self._services.cluster is not None and self._is_for_others(api, frame):
+        if self._services.cluster is not None and self._is_for_others(api, header, frame):
             return
         takes_turns = api.key != PRODUCE and (api.key != FETCH or len(frame) > SHORT_FETCH_BYTES)
         turns = self._services.api_turns[api.key] if takes_turns else None
@@ -480,6 +503,8 @@ class Connection(asyncio.BufferedProtocol):
         if context.version != version or context.client_id != header.client_id:
             context = RequestContext(self._services, self.client, version, header.client_id)
             self.context = context
+        if self._quotas and not self._is_locked:
+            api = throttling.metered(api, context, len(frame))
         if len(body) <= long_requests.LONG_BYTES and api.name not in long_requests.LONG_ANSWERS:
             request = api.read(version, body)
             if api.name in long_requests.ONCE:
@@ -512,6 +537,24 @@ class Connection(asyncio.BufferedProtocol):
         if turns is not None:
             turns.charge(perf_counter() - started_s)
 
+    def _is_limited(self, framed: bytes) -> bool:
+        """Whether a quota applies to a small Produce request, which must then be served alone."""
+        try:
+            header, _ = self._headers.read(memoryview(framed)[SIZE_BYTES:])
+        except ProtocolError:
+            return True
+        context = RequestContext(self._services, self.client, header.api_version, header.client_id)
+        return throttling.muted_ms(context) > 0 or throttling.limits_produce(context)
+
+    def _wait_if_muted(self, frame: memoryview) -> bool:
+        """Put the request back until the client's throttle time is over; True if it did."""
+        if not (muted_ms := throttling.muted_ms(self.context)):
+            return False
+        self._busy = True
+        self._waiting.appendleft(frame)
+        self._mute_timer = self._loop.call_later(muted_ms / 1000, self.unmute)
+        return True
+
     def _serve_locked(self, frame: memoryview) -> bool:
         """Take a bare SASL message and return True, or let the handshake pass. Raises ProtocolError."""
         login = self._login
@@ -533,7 +576,7 @@ class Connection(asyncio.BufferedProtocol):
             self._responses += (size_before(len(reply)), reply)
         self._begin_turn()
 
-    def _is_for_others(self, api: Api, frame: Buffer) -> bool:
+    def _is_for_others(self, api: Api, header: RequestHeader, frame: Buffer) -> bool:
         """Reject the request while the metadata is old, or forward it; True if either."""
         services = self._services
         assert services.cluster is not None
@@ -545,12 +588,12 @@ class Connection(asyncio.BufferedProtocol):
             return False
         self._busy = True
         self._in_progress_bytes = len(frame)
-        self._spawn(self._forward, (services.cluster, bytes(frame)))
+        self._spawn(self._forward, (services.cluster, header, bytes(frame)))
         return True
 
-    async def _forward(self, waiting: tuple[Cluster, bytes]) -> None:
+    async def _forward(self, waiting: tuple[Cluster, RequestHeader, bytes]) -> None:
         """Forward a request to the active controller; without one, the client has to retry."""
-        cluster, request = waiting
+        cluster, header, request = waiting
         try:
             answer = await cluster.forward(
                 request, principal=self.client.principal, host=self.client.host
@@ -563,6 +606,8 @@ class Connection(asyncio.BufferedProtocol):
         if answer is None:
             self._transport.abort()
             return
+        if self._quotas:
+            throttling.pass_on_throttle(header, answer, self.context)
         self._responses += (size_before(len(answer)), answer)
         self._response_bytes += len(answer)
         self._flush()

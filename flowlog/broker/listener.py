@@ -48,15 +48,19 @@ class Listener:
         *,
         connections_max: int,
         is_for_nodes: bool,
+        throttle_ms: Callable[[str], int],
     ) -> None:
         """`quota` is shared by all listeners; `connections_max` is this one's own limit.
 
         `is_for_nodes`: clients have other listeners, and this one may use the quota's reserve.
+        `throttle_ms` counts a connection from an address, and is above 0 if they come too fast.
         """
         self._connections_max = connections_max
         self._is_for_nodes = is_for_nodes
         self._make_protocol = make_protocol
         self._quota = quota
+        self._throttle_ms = throttle_ms
+        self._throttled: set[socket.socket] = set()
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._opening: dict[Accepted, asyncio.Task[object]] = {}
@@ -96,6 +100,8 @@ class Listener:
         for sock in self._sockets:
             self._loop.remove_reader(sock)
             sock.close()
+        for sock in self._throttled:
+            sock.close()
 
     def _accept(self, listening: socket.socket) -> None:
         for _ in range(ACCEPTED_AT_ONCE):
@@ -123,6 +129,12 @@ class Listener:
                 sock.close()
                 self._note_refused(refusal)
                 continue
+            if not self._is_for_nodes and (throttle_ms := self._throttle_ms(address)):
+                # Closed at once, it would come back at once.
+                self._throttled.add(sock)
+                self._loop.call_later(throttle_ms / 1000, self._drop, sock, address, is_remote)
+                self._note_refused(f"{address} connects too often (connection_creation_rate)")
+                continue
             sock.setblocking(False)
             protocol = self._make_protocol()
             self._taken[protocol] = address, is_remote
@@ -131,6 +143,11 @@ class Listener:
             )
             self._opening[protocol] = task
             task.add_done_callback(partial(self._on_ended, protocol, sock))
+
+    def _drop(self, sock: socket.socket, address: str, is_remote: bool) -> None:
+        self._throttled.remove(sock)
+        sock.close()
+        self._quota.give_back(address, is_remote=is_remote)
 
     def on_made(self, protocol: Accepted) -> None:
         """Note that the protocol's `connection_made` was called; `on_lost` will follow."""

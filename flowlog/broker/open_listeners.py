@@ -57,6 +57,7 @@ class OpenListeners:
         self,
         config: BrokerConfig,
         connect: Callable[[ListenerConfig, Login | None], Accepted],
+        throttle_ms: Callable[[str], int],
         tasks: TaskGroup,
     ) -> None:
         """`config` has the advertised addresses that joining has added. Raises FlowlogError."""
@@ -72,6 +73,7 @@ class OpenListeners:
                     connections_max=own.security.integer("max.connections"),
                     is_for_nodes=not own.is_for_clients
                     or (own.is_for_brokers and has_own_for_nodes),
+                    throttle_ms=throttle_ms,
                 )
                 await self._open(own)
         except BaseException:

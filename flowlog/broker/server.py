@@ -31,6 +31,7 @@ from flowlog.broker.config.keys import INT_MAX
 from flowlog.broker.config.listeners import ListenerConfig
 from flowlog.broker.connection import Connection
 from flowlog.broker.controller.records import (
+    ClientQuotaRecord,
     MetadataRecord,
     PartitionChangeRecord,
     PartitionRecord,
@@ -44,6 +45,7 @@ from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.node import Node
 from flowlog.broker.open_listeners import OpenListeners
 from flowlog.broker.peers import Address
+from flowlog.broker.rate_limits import RateLimits, Windows
 from flowlog.broker.replication.fetch_sessions import FetchSessions
 from flowlog.broker.request_memory import RequestMemory
 from flowlog.broker.security.dialers import dialer_for
@@ -266,6 +268,11 @@ class BrokerServer:
                 node.controller, self._cluster.voter_changes.upgrade if self._cluster else None
             ),
             quotas=QuotaAdmin(node.controller),
+            rate_limits=RateLimits(
+                node.controller.image.quotas,
+                _windows(config, "quota"),
+                _windows(config, "controller.quota"),
+            ),
             groups=coordinators.groups,
             transactions=coordinators.transactions,
             markers=coordinators.markers,
@@ -300,8 +307,11 @@ class BrokerServer:
     async def _listen(self, stack: AsyncExitStack) -> None:
         _name_the_event_loop()
         connect = partial(self._connect, SmallProduces(self._spawn))
-        await self._listeners.open(self.config, connect, self._tasks)
+        await self._listeners.open(self.config, connect, self._count_connection, self._tasks)
         stack.push_async_callback(self._stop_serving)
+
+    def _count_connection(self, address: str) -> int:
+        return self._services.rate_limits.connect(address, self._clock.monotonic_ms())
 
     def _connect(
         self, small_produces: SmallProduces, listener: ListenerConfig, login: Login | None
@@ -342,6 +352,10 @@ class BrokerServer:
         self._connection_closed.set()
 
     async def _on_metadata(self, records: Sequence[MetadataRecord]) -> None:
+        if any(isinstance(record, ClientQuotaRecord) for record in records):
+            self._services.rate_limits.note_change()
+            for connection in self._connections:
+                connection.unmute()  # Its next request is judged by the new quotas.
         await self._node.partitions.on_metadata(records)
         if self._cluster is not None:
             self._cluster.fetcher.follow()
@@ -389,6 +403,11 @@ async def _run_forever(run: Callable[..., Coroutine[Any, Any, None]], *arguments
     await run(*arguments)
     await anyio.lowlevel.checkpoint()
     raise RuntimeError(f"{run.__qualname__} has ended: this is a bug in flowlog")
+
+
+def _windows(config: BrokerConfig, prefix: str) -> Windows:
+    size_s = config.integer(f"{prefix}.window.size.seconds")
+    return Windows(config.integer(f"{prefix}.window.num"), size_s * 1000)
 
 
 def _fetch_max_wait_ms(config: BrokerConfig) -> int:

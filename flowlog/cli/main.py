@@ -59,6 +59,7 @@ COMMANDS: Final = {
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
     "users": ("flowlog.cli.users", "List, add and remove SCRAM users, and change their passwords."),
     "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs; grant an app what it needs."),
+    "quotas": ("flowlog.cli.quotas", "List, set and remove the rate limits of clients."),
     "state": ("flowlog.cli.state", "Query a running app's tables."),
     "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
     "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),

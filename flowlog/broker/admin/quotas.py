@@ -1,6 +1,6 @@
 """Quotas for users, clients and IP addresses, stored in the metadata and queried by filter.
 
-They are not enforced yet. Everything except `QuotaAdmin` is pure.
+`rate_limits` enforces them. Everything except `QuotaAdmin` is pure.
 """
 
 from __future__ import annotations
@@ -22,13 +22,19 @@ USER: Final = "user"
 CLIENT: Final = "client-id"
 IP: Final = "ip"
 
+PRODUCED_BYTES: Final = "producer_byte_rate"
+FETCHED_BYTES: Final = "consumer_byte_rate"
+REQUEST_TIME: Final = "request_percentage"
+MUTATIONS: Final = "controller_mutation_rate"
+CONNECTIONS: Final = "connection_creation_rate"
+
 _USER_KEYS: Final[Mapping[str, type]] = {
-    "producer_byte_rate": int,
-    "consumer_byte_rate": int,
-    "request_percentage": float,
-    "controller_mutation_rate": float,
+    PRODUCED_BYTES: int,
+    FETCHED_BYTES: int,
+    REQUEST_TIME: float,
+    MUTATIONS: float,
 }
-_IP_KEYS: Final[Mapping[str, type]] = {"connection_creation_rate": int}
+_IP_KEYS: Final[Mapping[str, type]] = {CONNECTIONS: int}
 _FRACTION: Final = 1e-6
 
 
@@ -159,7 +165,7 @@ def shown_order(limits: Mapping[str, float]) -> list[str]:
     They sort by name, except that the producer rate is last, or first when all four are set.
     """
     is_all = len(limits) == len(_USER_KEYS)
-    return sorted(limits, key=lambda key: ((key == "producer_byte_rate") != is_all, key))
+    return sorted(limits, key=lambda key: ((key == PRODUCED_BYTES) != is_all, key))
 
 
 class QuotaAdmin:

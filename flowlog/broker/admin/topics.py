@@ -60,6 +60,9 @@ DEFAULT: Final = -1
 
 _NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
+Admit = Callable[[int], None]
+"""Gets the number of partitions that a valid change would create; may raise KafkaError."""
+
 
 @dataclass(frozen=True, slots=True)
 class NewTopic:
@@ -326,7 +329,7 @@ class TopicAdmin:
         return self._config
 
     async def create(
-        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False
+        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False, admit: Admit | None = None
     ) -> list[CreatedTopic | KafkaError]:
         """Return one outcome per topic, in order."""
         outcomes: list[CreatedTopic | KafkaError] = []
@@ -349,10 +352,14 @@ class TopicAdmin:
                     if other := taken.get(metric_name(new_topic.name)):
                         raise _collision(new_topic.name, other)
                     made = decide_topic(image, new_topic, defaults, uuid4())
+                    created = _describe(new_topic.name, made)
+                    is_counted = not (validate_only or new_topic.is_internal)
+                    if admit is not None and is_counted:
+                        admit(created.partition_count)
                 except KafkaError as error:
                     outcomes.append(error)
                 else:
-                    outcomes.append(created := _describe(new_topic.name, made))
+                    outcomes.append(created)
                     taken[metric_name(new_topic.name)] = new_topic.name
                     records += made
                     partition_count += created.partition_count
@@ -394,6 +401,7 @@ class TopicAdmin:
         assignments: Sequence[tuple[int, ...]] | None,
         *,
         validate_only: bool = False,
+        admit: Admit | None = None,
     ) -> None:
         """Give the topic `count` partitions in all.
 
@@ -403,6 +411,8 @@ class TopicAdmin:
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
             records = decide_more_partitions(image, name, count, assignments)
+            if admit is not None and not validate_only:
+                admit(len(records))
             return [] if validate_only else records
 
         await self._controller.change_for_client(decide)

@@ -8,7 +8,7 @@ from typing import Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.admin.topics import CreatedTopic, NewTopic, TopicAdmin
+from flowlog.broker.admin.topics import Admit, CreatedTopic, NewTopic, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.producer_ids import ProducerIds
 from flowlog.clock import Clock
@@ -36,10 +36,10 @@ class ClusterTopics(TopicAdmin):
         return for_voters(self._config, len(self._cluster.quorum.addresses))
 
     async def create(
-        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False
+        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False, admit: Admit | None = None
     ) -> list[CreatedTopic | KafkaError]:
         if self._cluster.quorum.is_active:
-            return await super().create(new_topics, validate_only=validate_only)
+            return await super().create(new_topics, validate_only=validate_only, admit=admit)
         try:
             response = await self._cluster.call_controller(
                 CREATE_TOPICS,

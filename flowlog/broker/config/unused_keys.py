@@ -67,13 +67,12 @@ _IGNORED_BECAUSE: Final = {
     "ACLs grant rights, scopes do not": """
         sasl.oauthbearer.scope.claim.name
     """,
-    "flowlog does not measure rates in windows": """
+    "flowlog does not measure replication in windows": """
         alter.log.dirs.replication.quota.window.num
-        alter.log.dirs.replication.quota.window.size.seconds controller.quota.window.num
-        controller.quota.window.size.seconds quota.window.num quota.window.size.seconds
+        alter.log.dirs.replication.quota.window.size.seconds
         replication.quota.window.num replication.quota.window.size.seconds
     """,
-    "flowlog does not limit the rate of new connections": """
+    "flowlog limits the rate of new connections only by address, with a quota": """
         max.connection.creation.rate
     """,
     "the metadata log is in log.dirs": """

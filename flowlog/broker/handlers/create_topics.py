@@ -14,18 +14,22 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, REQUIRED_SETTINGS, CreatedTopic, NewTopic
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
 API_KEY: Final = 19
 VERSIONS: Final = (2, 7)
+THROTTLED_SINCE: Final = 6
+"""The first version that knows THROTTLING_QUOTA_EXCEEDED."""
 UNKNOWN: Final = -1
 
 
 async def handle(request: Any, context: RequestContext) -> Any:
     new_topics = [_new_topic(topic, context) for topic in request.topics]
-    outcomes = await context.services.topics.create(new_topics, validate_only=request.validate_only)
+    admit = partial(throttling.admit_mutation, context, may_refuse=context.version >= THROTTLED_SINCE)
+    outcomes = await context.services.topics.create(new_topics, validate_only=request.validate_only, admit=admit)
     settings = cache(partial(_settings, context))  # Topics usually have the same settings.
     rows = {  # one entry for a name that appears twice
         new_topic.name: _refused(new_topic.name, outcome)

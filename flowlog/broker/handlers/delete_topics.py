@@ -13,12 +13,15 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import MetadataImage, TopicImage
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
 API_KEY: Final = 20
 VERSIONS: Final = (1, 6)
+THROTTLED_SINCE: Final = 5
+"""The first version that knows THROTTLING_QUOTA_EXCEEDED."""
 BY_ID_SINCE: Final = 6
 
 
@@ -63,6 +66,8 @@ async def _delete(
             missing = ErrorCode.unknown_topic_or_partition
         if topic is None:
             raise KafkaError(missing, f"no topic {name or topic_id}")
+        may_refuse = context.version >= THROTTLED_SINCE
+        throttling.admit_mutation(context, len(topic.partitions), may_refuse=may_refuse)
         found.append((topic.name, topic.topic_id))
         return topic
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.cluster.principals import decode_host, decode_principal
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Client, RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -57,6 +58,7 @@ async def _handle_embedded(data: bytes, sender: Client, context: RequestContext)
     if api is None or not api.min_served_version <= header.api_version <= api.max_version:
         raise KafkaError(ErrorCode.unsupported_version)
     inner = replace(context, client=sender, version=header.api_version, client_id=header.client_id)
+    api = throttling.metered(api, inner, len(data))
     response = api.handle(api.read(header.api_version, memoryview(data)[start:]), inner)
     if isinstance(response, Awaitable):
         response = await response

@@ -22,6 +22,7 @@ import msgspec
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_keys import RACK_AWARE
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Body, RequestContext
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
 from flowlog.broker.handlers.common.parked import ParkedFetch
@@ -87,6 +88,9 @@ class Fetched(msgspec.Struct):
     served: list[Served] = msgspec.field(default_factory=list)
     endpoints: Sequence[NodeEndpoint] = ()
     """The endpoints of the leaders that the rows name."""
+    is_throttled: bool = False
+    """The client is over a quota: it gets the partitions' offsets at once, and no records."""
+    throttle_time_ms: int = 0
 
 
 def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitable[Fetched]:
@@ -148,6 +152,7 @@ def write_response(version: int, fetched: Fetched) -> Body:
     body = write_fetch_response(
         version,
         fetched.topics,
+        throttle_time_ms=fetched.throttle_time_ms,
         error_code=fetched.error_code,
         session_id=fetched.session_id,
         node_endpoints=fetched.endpoints,
@@ -159,6 +164,8 @@ def _respond(
     fetched: Fetched, session: FetchSession | None, context: RequestContext
 ) -> Fetched | Awaitable[Fetched]:
     """Build the response. A batch that the client fetches for the second time is checked first."""
+    if context.services.metadata.quotas:
+        throttling.record_fetched(context, fetched.size_bytes)
     last = context.client.fetched
     again = []
     for served in fetched.served:
@@ -237,6 +244,8 @@ def _respond_with_new(
     session: FetchSession | None, context: RequestContext, fetched: Fetched
 ) -> Fetched:
     """`_respond` for records that arrived during the wait, and so are not repeated."""
+    if context.services.metadata.quotas:
+        throttling.record_fetched(context, fetched.size_bytes)
     for served in fetched.served:
         context.client.fetched[served.partition] = served.offset
     return _changes(fetched, session)
@@ -258,6 +267,10 @@ def _read_partitions(
     """
     fetched = Fetched()
     room_bytes = min(request.max_bytes, context.services.fetch_max_bytes)
+    if context.services.metadata.quotas:  # At each read: others may have used the quota up.
+        allowed_bytes = throttling.fetch_room(context, room_bytes)
+        fetched.is_throttled = fetched.is_urgent = allowed_bytes is None
+        room_bytes = allowed_bytes or 0
     read_max_bytes = context.services.read_max_bytes
     for topic in request.topics:
         rows = []
@@ -346,7 +359,7 @@ def _read(
             row.preferred_read_replica = nearer
             fetched.is_urgent = True
             return
-    is_first = fetched.size_bytes == 0
+    is_first = fetched.size_bytes == 0 and not fetched.is_throttled
     end_offset = partition.readable_end(request.isolation_level)
     if wanted.fetch_offset == end_offset or (room_bytes <= 0 and not is_first):
         return

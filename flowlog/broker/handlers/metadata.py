@@ -22,6 +22,7 @@ from flowlog.broker.handlers.common.answers import (
     NOT_REQUESTED,
     TOPIC_OPERATIONS,
 )
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -43,6 +44,8 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 async def _create_then_answer(names: list[str], request: Any, context: RequestContext) -> Any:
     outcomes = await context.services.topics.create([NewTopic(name) for name in names])
+    created_count = sum(one.partition_count for one in outcomes if not isinstance(one, KafkaError))
+    throttling.admit_mutation(context, created_count, may_refuse=False)
     refused = {
         name: outcome.error_code
         for name, outcome in zip(names, outcomes, strict=True)

@@ -139,11 +139,16 @@ async def _handle_transactional(
     return await _finish(request, context, results, uncommitted, deferred)
 
 
-def write_response(version: int, results: Results | None) -> tuple[bytearray] | None:
-    if type(results) is ClusterResults:
-        endpoints = add_leader_hints(results, results.context)
-        return (write_produce_response(version, results, node_endpoints=endpoints),)
-    return None if results is None else (write_produce_response(version, results),)
+def write_response(
+    version: int, results: Results | None, throttle_time_ms: int = 0
+) -> tuple[bytearray] | None:
+    if results is None:
+        return None
+    hints = add_leader_hints(results, results.context) if type(results) is ClusterResults else ()
+    body = write_produce_response(
+        version, results, throttle_time_ms=throttle_time_ms, node_endpoints=hints
+    )
+    return (body,)
 
 
 async def _finish(

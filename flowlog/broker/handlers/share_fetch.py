@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.share import (
     NO_LEADER_HINT,
@@ -95,6 +96,8 @@ async def _fetch(request: Any, context: RequestContext, session: ShareSession) -
         context.services.shares.end_session(session)
     elif not request.is_renew_ack:
         rows = await ShareFetch(context.services.shares, session, _wanted(request, context)).run()
+        if context.services.metadata.quotas:
+            throttling.record_fetched(context, sum(len(row.records) for row in rows))
         if request.share_session_epoch == INITIAL_EPOCH:
             included = {row.partition for row in rows}
             rows = [*rows, *(SharedRecords(p) for p in session.partitions() if p not in included)]
@@ -103,10 +106,13 @@ async def _fetch(request: Any, context: RequestContext, session: ShareSession) -
 
 def _wanted(request: Any, context: RequestContext) -> WantedRecords:
     services = context.services
+    max_bytes = min(request.max_bytes, services.fetch_max_bytes, services.read_max_bytes)
+    if services.metadata.quotas:
+        max_bytes = throttling.fetch_room(context, max_bytes) or 0
     return WantedRecords(
         max_wait_ms=min(request.max_wait_ms, services.fetch_max_wait_ms),
         min_bytes=request.min_bytes,
-        max_bytes=min(request.max_bytes, services.fetch_max_bytes, services.read_max_bytes),
+        max_bytes=max_bytes,
         max_records=request.max_records,
         batch_size=request.batch_size,
         mode=AcquireMode.RECORD_LIMIT

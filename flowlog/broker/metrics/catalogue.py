@@ -63,6 +63,7 @@ METRICS: Final = (
     _metric("fsync_duration_seconds", "Time to flush a log to the disk."),
     _metric("request_duration_seconds", "Time from handling a request to its response. Includes waits for replicas, records and group members.", "api"),
     _metric("event_loop_delay_seconds", "How late a timer of the event loop runs. Every request is delayed as much."),
+    _metric("throttled_seconds_total", "Time for which connections were held back because they exceeded a quota.", "quota"),
     _metric("connections", "Open connections of clients and other brokers."),
     _metric("broker_cpu_seconds_total", "Processor time of the broker's process. Its event loop can use one core."),
 )

@@ -90,6 +90,9 @@ class Collector:
         found |= {name: [((), value)] for name, value in values.items()}
         found["broker_info"] = [((str(self._services.node_id), self._services.cluster_id), 1)]
         found["elections_total"] = _labelled(self._elections)
+        found["throttled_seconds_total"] = [
+            ((quota,), ms / 1000) for quota, ms in self._services.rate_limits.throttled_ms.items()
+        ]
         found["fsync_duration_seconds"] = [_histogram(self._node.group_commit.durations)]
         found["event_loop_delay_seconds"] = [_histogram(self._delays)]
         found["request_duration_seconds"] = [

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from flowlog.broker.controller.producer_ids import ProducerIds
     from flowlog.broker.durations import Durations
     from flowlog.broker.groups.coordinator import GroupCoordinator
+    from flowlog.broker.rate_limits import RateLimits
     from flowlog.broker.replication.fetch_sessions import FetchSessions
     from flowlog.broker.replication.follower_sessions import FollowerSession
     from flowlog.broker.replication.partition import FetchWaiter, Partition, Watcher
@@ -73,7 +74,8 @@ class Api:
     read: Callable[..., Any]
     """Takes version and body; Fetch and Produce also take a limit on array elements."""
     handle: Callable[[Any, Any], Any | Awaitable[Any]]
-    write: Callable[[int, Any], Body]
+    write: Callable[..., Body]
+    """Takes version and response; Produce also takes a throttle time."""
 
 
 @dataclass(slots=True)
@@ -93,6 +95,7 @@ class Services:
     configs: ConfigAdmin
     features: FeatureAdmin
     quotas: QuotaAdmin
+    rate_limits: RateLimits
     groups: GroupCoordinator
     transactions: TransactionCoordinator
     markers: MarkerPort
@@ -173,6 +176,10 @@ class Client:
     """Set while the current request waits for records."""
     follower_session: FollowerSession | None = None
     """Set if the client is a follower."""
+    muted_until_ms: int = 0
+    """It has exceeded a quota, and none of its requests is served before this monotonic time."""
+    unrecorded_s: float = 0.0
+    """Time spent on its requests that `request_percentage` has not counted yet."""
     is_gone: bool = False
 
     def leave(self) -> None:
