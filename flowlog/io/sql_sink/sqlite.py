@@ -1,0 +1,142 @@
+"""SQLite: a column changes values by its affinity, so each kind needs certain affinities.
+
+Source: https://www.sqlite.org/datatype3.html, section 3.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from math import isnan
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from flowlog.io.columns import Kind
+from flowlog.io.sql_urls import DatabaseUrl
+
+from .dialect import Blame, Convert, Found, Row, Target, listed, quoted
+
+_TYPES: Final[Mapping[Kind, sa.types.TypeEngine[Any]]] = {
+    "int": sa.INTEGER(),
+    "float": sa.REAL(),
+    "text": sa.TEXT(),
+    "bool": sa.BOOLEAN(),
+    "bytes": sa.BLOB(),
+    "decimal": sa.TEXT(),
+    "date": sa.DATE(),
+    "time": sa.TIME(),
+    "datetime": sa.DATETIME(),
+    "uuid": sa.TEXT(),
+    "json": sa.TEXT(),
+}
+_AFFINITIES: Final = {
+    "INT": "integer",
+    **dict.fromkeys(("CHAR", "CLOB", "TEXT"), "text"),
+    "BLOB": "blob",
+    **dict.fromkeys(("REAL", "FLOA", "DOUB"), "real"),
+}
+"""By a part of the type's name. The first match counts."""
+_HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
+    "int": ("integer", "numeric"),
+    "float": ("real",),
+    "text": ("text",),
+    "bool": ("integer", "numeric"),
+    "bytes": (),
+    "decimal": ("text",),
+    "date": ("text", "numeric"),
+    "time": ("text", "numeric"),
+    "datetime": ("text", "numeric"),
+    "uuid": ("text", "numeric"),
+    "json": ("text",),
+}
+"""Besides "blob", which changes nothing."""
+_ROW_CODES: Final = (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG)
+_SETUP_CODES: Final = (
+    *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY),
+    *(sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT),
+)
+
+
+def _number(value: float) -> float:
+    if isnan(value):
+        raise ValueError("SQLite would store NaN as NULL")
+    return value
+
+
+def _text(value: str) -> str:
+    if "\0" in value:
+        raise ValueError("SQLite would end the text at its NUL character")
+    return value
+
+
+def _datetime(value: datetime) -> str:
+    """In UTC, as SQLAlchemy and SQLite's own functions read it."""
+    return value.replace(tzinfo=None).isoformat(" ", "microseconds")
+
+
+_CONVERTERS: Final[Mapping[Kind, Convert]] = {
+    "float": _number,
+    "text": _text,
+    "datetime": _datetime,
+    "decimal": str,
+    "date": str,
+    "time": str,
+    "uuid": str,
+}
+
+
+class Sqlite:
+    """See `Dialect`."""
+
+    types = _TYPES
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+
+    def engine(self, url: DatabaseUrl) -> sa.Engine:
+        """Each transaction takes the write lock at once. The driver would begin none before DDL."""
+        engine = sa.create_engine(
+            url.with_scheme("sqlite"), connect_args={"isolation_level": None}, poolclass=sa.NullPool
+        )
+        sa.event.listen(engine, "begin", lambda one: one.exec_driver_sql("BEGIN IMMEDIATE"))
+        return engine
+
+    def begin_creating(self, connection: sa.Connection) -> None:
+        """The transaction has the write lock already."""
+
+    def columns(self, connection: sa.Connection) -> Sequence[Found]:
+        rows = connection.exec_driver_sql(
+            """SELECT name, type, "notnull" AND dflt_value IS NULL AND NOT (pk AND type = 'INTEGER')
+            FROM pragma_table_info(?)""",
+            (self._target.name,),
+        )
+        return [Found(*row) for row in rows]
+
+    def converter(self, kind: Kind, column_type: str) -> Convert | None:
+        matches = (one for part, one in _AFFINITIES.items() if part in column_type.upper())
+        if next(matches, "numeric" if column_type else "blob") not in ("blob", *_HOLDERS[kind]):
+            raise TypeError(column_type)
+        return _CONVERTERS.get(kind)
+
+    def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
+        target, driver = self._target, connection.connection.driver_connection
+        assert driver is not None
+        if deleted:
+            matches = " AND ".join(f"{quoted(name)} = ?" for name in target.key_names)
+            driver.executemany(f"DELETE FROM {target.quoted} WHERE {matches}", deleted)
+        # OR ABORT overrides a table's own ON CONFLICT IGNORE, which would drop rows.
+        insert = f"INSERT OR ABORT INTO {target.quoted} ({listed(target.names)})"
+        insert += f" VALUES ({', '.join('?' * len(target.names))})"
+        driver.executemany(f"{insert} {target.on_conflict}" if target.is_keyed else insert, rows)
+
+    def blame(self, error: BaseException) -> Blame | None:
+        if isinstance(error, OverflowError | UnicodeEncodeError):
+            return "row"
+        if not isinstance(error, sqlite3.Error):
+            return None
+        code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
+        if code in _ROW_CODES:
+            return "row"
+        return "setup" if code in _SETUP_CODES else "passing"

@@ -1,0 +1,224 @@
+"""Creates a sink's tables, and writes each batch with its offset in one transaction.
+
+The table `flowlog_offsets` is a stored format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkBatch, SinkRow
+
+from .dialect import Convert, Dialect, Found, Row, Target
+
+OFFSETS_TABLE: Final = "flowlog_offsets"
+
+
+@contextmanager
+def open_writer(
+    url: DatabaseUrl, target: Target, dialect: Dialect, sink_id: str
+) -> Iterator[SqlWriter]:
+    """Connect, create what is missing, and check what is there."""
+    with ExitStack() as stack:
+        with _translated(url, dialect):
+            engine = dialect.engine(url)
+            stack.callback(engine.dispose)
+            connection = stack.enter_context(engine.connect())
+            writer = SqlWriter(url, target, dialect, connection, sink_id)
+            writer.prepare()
+        yield writer
+
+
+@contextmanager
+def _translated(url: DatabaseUrl, dialect: Dialect) -> Iterator[None]:
+    """Turn a driver's errors into those that the worker knows."""
+    try:
+        yield
+    except Exception as error:
+        cause = getattr(error, "orig", None) or error
+        match dialect.blame(cause):
+            case "row":
+                raise BadRowError(url.text_of(cause)) from None
+            case "setup":
+                raise ConnectorError(f"{url}: {url.text_of(cause)}") from None
+            case "passing":
+                raise ConnectionError(f"{url}: {url.text_of(cause)}") from None
+        raise
+
+
+class SqlWriter:
+    """An open sink."""
+
+    def __init__(
+        self,
+        url: DatabaseUrl,
+        target: Target,
+        dialect: Dialect,
+        connection: sa.Connection,
+        sink_id: str,
+    ) -> None:
+        self._url = url
+        self._target = target
+        self._dialect = dialect
+        self._connection = connection
+        self._owner = {"sink": sink_id, "table_name": target.name}
+        self._offsets = sa.Table(
+            OFFSETS_TABLE,
+            sa.MetaData(),
+            sa.Column("sink", sa.Text, primary_key=True),
+            sa.Column("table_name", sa.Text, primary_key=True),
+            sa.Column("partition", sa.Integer, primary_key=True, autoincrement=False),
+            sa.Column("next_offset", sa.BigInteger, nullable=False),
+            schema=target.schema,
+        )
+        self._found: Sequence[Found] | None = None
+        self._converters: list[tuple[int, Convert]] = []
+        """For the columns in `_found`, by place in a row."""
+
+    def prepare(self) -> None:
+        """Raises ConnectorError if the table is gone, or does not fit the rows."""
+        connection, target = self._connection, self._target
+        with connection.begin():
+            self._dialect.begin_creating(connection)
+            self._offsets.create(connection, checkfirst=True)
+            if not self._read_offsets():
+                self._new_table().create(connection, checkfirst=True)
+            self._check_columns()
+            if target.is_keyed and set(target.key_names) not in self._unique_keys():
+                raise ConnectorError(
+                    f"table {target.quoted} has no primary key or unique index on"
+                    f" ({', '.join(target.key_names)})",
+                    hint="add one, or name the columns of its primary key with key=",
+                )
+
+    def stored_offsets(self) -> Mapping[int, int]:
+        with _translated(self._url, self._dialect), self._connection.begin():
+            return self._read_offsets()
+
+    def write(self, batch: SinkBatch) -> None:
+        rows, deleted = self._net_changes(batch.rows)
+        with _translated(self._url, self._dialect), self._connection.begin():
+            self._check_columns()
+            self._move_offset(batch)
+            self._dialect.write(self._connection, self._converted(rows), self._converted(deleted))
+
+    def _new_table(self) -> sa.Table:
+        target, types = self._target, self._dialect.types
+        columns = [
+            sa.Column(one.name, types[one.kind], primary_key=True, autoincrement=False, quote=True)
+            if one.is_key and target.is_keyed
+            else sa.Column(one.name, types[one.kind], nullable=one.is_nullable, quote=True)
+            for one in target.layout.columns
+        ]
+        return sa.Table(target.name, sa.MetaData(), *columns, schema=target.schema, quote=True)
+
+    def _unique_keys(self) -> list[set[Any]]:
+        inspector, at = sa.inspect(self._connection), (self._target.name, self._target.schema)
+        return [
+            set(inspector.get_pk_constraint(*at)["constrained_columns"]),
+            *(set(one["column_names"]) for one in inspector.get_unique_constraints(*at)),
+            *(set(one["column_names"]) for one in inspector.get_indexes(*at) if one["unique"]),
+        ]
+
+    def _check_columns(self) -> None:
+        """Runs for each batch: a column that was narrowed meanwhile would round without an error."""
+        found = self._dialect.columns(self._connection)
+        if found != self._found:
+            self._converters, self._found = _converters(self._target, self._dialect, found), found
+
+    def _of_this_sink(self) -> list[sa.ColumnElement[bool]]:
+        return [self._offsets.c[name] == value for name, value in self._owner.items()]
+
+    def _read_offsets(self) -> dict[int, int]:
+        columns = self._offsets.c
+        query = sa.select(columns.partition, columns.next_offset).where(*self._of_this_sink())
+        return {row[0]: row[1] for row in self._connection.execute(query)}
+
+    def _move_offset(self, batch: SinkBatch) -> None:
+        """Compare and set. It also locks the offset against other workers."""
+        offsets, execute = self._offsets, self._connection.execute
+        if batch.stored_offset is None:
+            row = {"partition": batch.partition, "next_offset": batch.next_offset}
+            try:
+                execute(offsets.insert().values(self._owner | row))
+                return
+            except sa.exc.IntegrityError:
+                pass
+        else:
+            update = offsets.update().where(
+                *self._of_this_sink(),
+                offsets.c.partition == batch.partition,
+                offsets.c.next_offset == batch.stored_offset,
+            )
+            if execute(update.values(next_offset=batch.next_offset)).rowcount == 1:
+                return
+        raise RuntimeError(f"another worker has written partition {batch.partition}")
+
+    def _net_changes(self, rows: Sequence[SinkRow]) -> tuple[list[Row], list[Row]]:
+        """The rows to write and the keys to delete. Of a table, only each key's last change counts."""
+        tuple_of, key_count = self._target.layout.tuple_of, self._target.layout.key_count
+        if not self._target.is_keyed:
+            return list(map(tuple_of, rows)), []
+        last: dict[Row, Row | None] = {}
+        for row in rows:
+            values = tuple_of(row)
+            last[values[:key_count]] = None if row.value is None else values
+        if any(None in key for key in last):
+            raise BadRowError("a part of the key is None")
+        deleted = [key for key, values in last.items() if values is None]
+        return [values for values in last.values() if values is not None], deleted
+
+    def _converted(self, rows: Sequence[Row]) -> Sequence[Row]:
+        if not (rows and self._converters):
+            return rows
+        columns: list[Sequence[Any]] = list(zip(*rows, strict=True))
+        for at, convert in self._converters:
+            if at < len(columns):  # A key has only the first columns.
+                try:
+                    columns[at] = [None if one is None else convert(one) for one in columns[at]]
+                except ValueError as error:
+                    raise BadRowError(f"column {self._target.names[at]!r}: {error}") from None
+        return list(zip(*columns, strict=True))
+
+
+def _converters(
+    target: Target, dialect: Dialect, found: Sequence[Found]
+) -> list[tuple[int, Convert]]:
+    """Raises ConnectorError unless the table has a fitting column for each of the sink's."""
+    table = f"table {target.quoted}"
+    if not found:
+        raise ConnectorError(
+            f"{table} is gone, but {OFFSETS_TABLE} says that rows were written to it",
+            hint="restore it, or give the sink a new name= to start a new table",
+        )
+    types, converters = {one.name: one.type for one in found}, []
+    for at, column in enumerate(target.layout.columns):
+        needed = dialect.types[column.kind]
+        if column.name not in types:
+            raise ConnectorError(
+                f"{table} has no column {column.name!r}",
+                hint=f"add it with the type {needed}"
+                + (", or name the key's column with key=" if column.is_key else ""),
+            )
+        try:
+            convert = dialect.converter(column.kind, types[column.name])
+        except TypeError:
+            raise ConnectorError(
+                f"column {column.name!r} of {table} is {types[column.name]}, which cannot hold"
+                f" {column.kind} values exactly",
+                hint=f"change its type to {needed}",
+            ) from None
+        if convert is not None:
+            converters.append((at, convert))
+    for one in found:
+        if one.is_required and one.name not in target.names:
+            raise ConnectorError(
+                f"column {one.name!r} of {table} needs a value, but the rows have no such field",
+                hint="give it a default, or allow NULL",
+            )
+    return converters

@@ -1,0 +1,70 @@
+"""The URL of a database, and how to speak of it without its password."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import parse_qsl, unquote
+
+from flowlog.errors import ConfigError
+
+POSTGRES_DEFAULTS: Final = {
+    "application_name": "flowlog",
+    "connect_timeout": "10",
+    "keepalives_idle": "10",
+    "keepalives_interval": "5",
+    "keepalives_count": "4",
+}
+"""libpq's settings, unless the URL has them. A server that has vanished is noticed in 30 s."""
+
+_URL: Final = re.compile(
+    r"""(?P<dialect>\w+)(?:\+(?P<driver>\w+))?://
+    (?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/?]*))?@)?
+    (?P<hosts>(?:(?:\[[^]@]*]|[^]:@/?,[]*)(?::\d+)?(?:,|(?=[/?]|$)))*)
+    (?P<path>/[^?]*)?(?:\?(?P<query>.*))?""",
+    re.VERBOSE,
+)
+
+
+class DatabaseUrl:
+    """`str` and `repr` show neither the password nor the query, which may hold one."""
+
+    def __init__(self, url: str) -> None:
+        """Raises ConfigError for a URL in which a part of the password might pass for the host."""
+        found = _URL.fullmatch(url) if isinstance(url, str) else None
+        if found is None or (found["hosts"] and "@" in (found["path"] or "")):
+            raise ConfigError(
+                "the URL of the database is not valid",
+                hint="as in postgresql://user:password@host/shop or sqlite:///shop.db;"
+                " in a password, write @ as %40, / as %2F and ? as %3F",
+            )
+        self.dialect: str = "postgresql" if found["dialect"] == "postgres" else found["dialect"]
+        self.driver: str | None = found["driver"]
+        self.path: str = found["path"] or ""
+        self.query = dict(parse_qsl(found["query"] or ""))
+        self._rest = url.partition("://")[2]
+        user = f"{found['user']}@" if found["user"] else ""
+        self._shown = f"{self.dialect}://{user}{found['hosts']}{self.path}"
+        passwords = [one for name, one in self.query.items() if "password" in name]
+        if found["password"]:
+            passwords += [found["password"], unquote(found["password"])]
+        self._passwords = sorted(passwords, key=len, reverse=True)
+
+    def __repr__(self) -> str:
+        return self._shown
+
+    def with_scheme(self, scheme: str) -> str:
+        """The whole URL, for a driver."""
+        return f"{scheme}://{self._rest}"
+
+    def postgres_settings(self) -> dict[str, str]:
+        """What to pass to libpq beside the URL."""
+        missing = {name: one for name, one in POSTGRES_DEFAULTS.items() if name not in self.query}
+        return missing | {"client_encoding": "UTF8"}
+
+    def text_of(self, error: BaseException) -> str:
+        """A driver's message on one line."""
+        text = str(error)
+        for password in self._passwords:
+            text = text.replace(password, "***")
+        return " ".join(text.split())

@@ -1,0 +1,270 @@
+"""`fl.io.sql` against SQLite and a real PostgreSQL."""
+
+import enum
+import random
+import sqlite3
+import traceback
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from functools import partial
+from typing import TypedDict
+from uuid import UUID
+
+import pytest
+
+import flowlog as fl
+from flowlog.errors import ConfigError
+from flowlog.ports import free_ports
+from tests.io.databases.database import Database
+
+NOON = datetime(2026, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+@dataclass
+class Everything:
+    number: int
+    ratio: float
+    text: str
+    flag: bool
+    blob: bytes
+    price: Decimal
+    day: date
+    hour: time
+    at: datetime
+    token: UUID
+    colour: Colour
+    parts: list[int]
+    note: str | None
+
+
+@pytest.fixture
+def lite(tmp_path):
+    path = tmp_path / "shop.db"
+    return Database(f"sqlite:///{path}", partial(sqlite3.connect, path, isolation_level=None))
+
+
+@pytest.fixture(params=["lite", pytest.param("pg", marks=pytest.mark.servers)])
+def db(request):
+    return request.getfixturevalue(request.param)
+
+
+def opened(db, value_type=int, *, key_type=str, is_table=True, table="t", **options):
+    run = fl.io.SinkRun(
+        id="app/sink/1",
+        topic="topic",
+        partitions=[0],
+        key_type=key_type,
+        value_type=value_type,
+        is_table=is_table,
+    )
+    return fl.io.sql(db.url, table=table, **options).open(run)
+
+
+def batch(pairs, stored=None):
+    rows = [fl.io.SinkRow(key, value, 0, 0, ()) for key, value in pairs]
+    return fl.io.SinkBatch(0, rows, stored, (stored or 0) + 1)
+
+
+def write(writer, *pairs):
+    writer.write(batch(pairs, writer.stored_offsets().get(0)))
+
+
+@pytest.mark.parametrize("is_table", [True, False])
+def test_each_kind_of_value_arrives_exactly(db, is_table):
+    text, price = "a\t\\N\n'é", Decimal("12345678901234567890.123456789")
+    first = (2**63 - 1, 0.1, text, True, b"\0\\")
+    typed = (price, NOON.date(), NOON.time(), NOON, UUID(int=1))
+    with opened(db, Everything, is_table=is_table) as writer:
+        write(writer, ("007", Everything(*first, *typed, Colour.RED, [1], None)))
+    expected = ("007", *first, *typed, "red", [1], None)
+    if db.url.startswith("sqlite"):
+        texts = [str(one).removesuffix("+00:00") for one in typed]
+        expected = ("007", *first, *texts, "red", "[1]", None)
+    assert db.sql("SELECT * FROM t") == [expected]
+
+
+def test_a_table_follows_random_upserts_and_deletes(db):
+    rng, model = random.Random(1), {}
+    with opened(db, key_type=tuple[str, int], key=("shop", "till")) as writer:
+        for _ in range(20):
+            keys = [(rng.choice("ab"), rng.randrange(4)) for _ in range(rng.randrange(12))]
+            pairs = [(key, rng.choice([None, rng.randrange(99)])) for key in keys]
+            write(writer, *pairs)
+            model = {key: one for key, one in (model | dict(pairs)).items() if one is not None}
+            assert {(a, b): c for a, b, c in db.sql("SELECT shop, till, value FROM t")} == model
+
+
+def test_rows_that_are_all_key_are_deleted_too(db):
+    with opened(db, TypedDict("Tag", {"id": str}), key="id") as writer:
+        write(writer, ("a", {"id": "a"}))
+        write(writer, ("a", None), ("b", {"id": "b"}))
+    assert db.sql("SELECT * FROM t") == [("b",)]
+
+
+def test_a_writer_with_an_old_offset_stores_nothing(db):
+    with opened(db, is_table=False) as old, opened(db, is_table=False) as new:
+        for stored in None, 1:
+            new.write(batch([("a", 1)], stored))
+            with pytest.raises(RuntimeError, match="another worker"):
+                old.write(batch([("a", 2)], stored))
+        assert old.stored_offsets() == {0: 2}
+    assert db.sql("SELECT * FROM t") == [("a", 1), ("a", 1)]
+
+
+@pytest.mark.parametrize("is_table", [True, False])
+def test_names_are_taken_as_written(db, is_table):
+    name = 'Sel"ect %s :a ?; --'
+    with opened(db, TypedDict("Odd", {name: str}), table=name, is_table=is_table, key="Order") as w:
+        write(w, ("b", None), (name, {name: name}))
+    table = '"' + name.replace('"', '""') + '"'
+    assert (name, name) in db.sql(f'SELECT "Order", {table} FROM {table}')
+
+
+def _refuses(db, column, value_type, good, bad):
+    db.sql(f"CREATE TABLE t (key text PRIMARY KEY, value {column})")
+    for is_table in True, False:
+        with opened(db, value_type, is_table=is_table) as writer:
+            before = writer.stored_offsets(), db.sql("SELECT * FROM t")
+            with pytest.raises(fl.io.BadRowError):
+                write(writer, ("a", good), ("b", bad))
+            assert (writer.stored_offsets(), db.sql("SELECT * FROM t")) == before
+            write(writer, (str(is_table), good))
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("text", str, "a", "a\0b"),
+        ("text", str, "a", "\ud800"),
+        ("bigint", int, 1, 2**63),
+        ("bigint CHECK (value > 0)", int, 1, 0),
+    ],
+    ids=ascii,
+)
+def test_a_refused_row_stores_nothing(db, case):
+    _refuses(db, *case)
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("smallint", int, 1, 40_000),
+        ("bigint", int, 1, 1.5),
+        ("varchar(2)", str, "ab", "ab "),
+        ("numeric(5,2)", Decimal, Decimal("1.500"), Decimal("1.505")),
+        ("numeric(5,2)", Decimal, Decimal("0.000"), Decimal("0.00001")),
+        ("numeric(5,2)", float, 1.5, 0.1 + 0.2),
+        ("numeric(5)", Decimal, Decimal("1E+2"), Decimal("0.5")),
+        ("timestamp(3)", datetime, NOON.replace(microsecond=1000), NOON),
+        ("time", time, NOON.time(), NOON.timetz()),
+        ("jsonb", list[str], ["a"], ["\0"]),
+    ],
+    ids=ascii,
+)
+def test_postgres_rounds_and_cuts_nothing(pg, case):
+    _refuses(pg, *case)
+
+
+def test_sqlite_does_not_turn_nan_into_null(lite):
+    _refuses(lite, "real", float, 1.5, float("nan"))
+
+
+@pytest.mark.parametrize(
+    ("columns", "value_type", "problem"),
+    [
+        ("key text PRIMARY KEY", int, "no column 'value'"),
+        ("key text PRIMARY KEY, value integer", str, "'value' .* cannot hold text"),
+        ("key text PRIMARY KEY, value real", Decimal, "'value' .* cannot hold decimal"),
+        ("key text PRIMARY KEY, value bigint, more text NOT NULL", int, "'more' .* needs a value"),
+        ("key text, value bigint", int, r"no primary key or unique index on \(key\)"),
+    ],
+)
+def test_a_table_that_does_not_fit_is_refused(db, columns, value_type, problem):
+    db.sql(f"CREATE TABLE t ({columns})")
+    with pytest.raises(fl.io.ConnectorError, match=problem), opened(db, value_type):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [("ALTER TABLE t DROP COLUMN value", "no column 'value'"), ("DROP TABLE t", "is gone")],
+)
+def test_a_change_of_the_table_is_noticed_while_running_and_at_a_start(db, change, problem):
+    with opened(db) as writer:
+        write(writer, ("a", 1))
+        db.sql(change)
+        with pytest.raises(fl.io.ConnectorError, match=problem):
+            write(writer, ("a", 2))
+    with pytest.raises(fl.io.ConnectorError, match=problem), opened(db):
+        pass
+
+
+@pytest.mark.servers
+def test_a_column_that_is_narrowed_while_running_rounds_nothing(pg):
+    pg.sql("CREATE SCHEMA other")
+    with opened(pg, Decimal, schema="other") as writer:
+        write(writer, ("a", Decimal("1.5")))
+        pg.sql("ALTER TABLE other.t ALTER value TYPE numeric(5,1), ADD extra int DEFAULT 7")
+        with pytest.raises(fl.io.BadRowError, match=r"'value': 1\.55 would be rounded"):
+            write(writer, ("a", Decimal("1.55")))
+        write(writer, ("a", Decimal("2.5")))
+    assert pg.sql("SELECT * FROM other.t") == [("a", Decimal("2.5"), 7)]
+
+
+def test_a_server_that_is_away_is_an_error_to_retry_without_the_password():
+    url = f"postgresql://me:s3%40cret@127.0.0.1:{free_ports(1)[0]}/shop?password=s3cret"
+    with pytest.raises(ConnectionError) as caught, opened(Database(url, None)):
+        pass
+    sink = fl.io.sql(url, table="t")
+    assert "cret" not in f"{traceback.format_exception(caught.value)} {sink} {sink.info}"
+
+
+@pytest.mark.parametrize(
+    ("url", "problem"),
+    [
+        ("postgresql://me:se@cret@db/shop", "not valid"),
+        ("postgresql://me:se/cret@db/shop", "not valid"),
+        ("postgresql://me:1/cret@db/shop", "not valid"),
+        ("postgresql://me:se?cret@db/shop", "not valid"),
+        ("host=db password=secret", "not valid"),
+        ("mysql://me:secret@db/shop", "not to mysql"),
+        ("postgresql+asyncpg://me:secret@db/shop", "driver asyncpg"),
+        ("sqlite://", "in memory"),
+    ],
+)
+def test_a_url_that_cannot_be_used_is_refused_without_its_password(url, problem):
+    with pytest.raises(ConfigError, match=problem) as caught:
+        fl.io.sql(url, table="t")
+    assert "cret" not in str(caught.value)
+
+
+def _check_kills(db, target, *, table, **sizes):
+    def read():
+        return [number for (number,) in db.sql("SELECT number FROM t")]
+
+    with opened(db, fl.testing.Numbered, is_table=table):
+        pass
+    sink = fl.io.sql(db.url, table="t")
+    fl.testing.check_sink(sink, read=read, table=table, target=target, **sizes)
+
+
+@pytest.mark.thorough
+def test_kills_leave_each_row_once_in_sqlite(lite):
+    _check_kills(lite, None, table=True, records=1_000, kills=2)
+
+
+@pytest.mark.servers
+def test_kills_leave_each_row_once_in_postgres(pg, server):
+    _check_kills(pg, server, table=False, records=2_000, kills=3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("table", [False, True])
+def test_many_kills_leave_each_row_once_in_postgres(pg, server, table):
+    _check_kills(pg, server, table=table, records=100_000, kills=20)
