@@ -3,6 +3,8 @@
 Each module imports its libraries only when its connector is made, so importing this is quick.
 """
 
+from flowlog.io.postgres_source import postgres as postgres
+from flowlog.io.sql_sink import sql as sql
 from flowlog.streams.connectors.protocols import BadRow as BadRow
 from flowlog.streams.connectors.protocols import BadRowError as BadRowError
 from flowlog.streams.connectors.protocols import Chunk as Chunk

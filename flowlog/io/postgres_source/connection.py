@@ -1,0 +1,122 @@
+"""Connections to PostgreSQL, and commands whose results are read without blocking for long."""
+
+from __future__ import annotations
+
+import selectors
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import psycopg
+from psycopg.pq import ExecStatus
+
+from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.streams.connectors.protocols import Chunk, ConnectorError
+
+Connection = psycopg.Connection[tuple[Any, ...]]
+Chunks = Generator[Chunk[Any, Any], None, None]
+
+WAIT_S: Final = 0.25
+CHUNK_MESSAGES: Final = 2_000
+CHUNK_BYTES: Final = 1 << 20
+
+_SESSION: Final = """
+SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3;
+SET bytea_output = hex; SET row_security = off; SET statement_timeout = 0;
+SET idle_in_transaction_session_timeout = 0
+"""
+"""Values are spelt in one way. Row security gives an error, not a part of the rows."""
+_LASTING_STATES: Final = ("0A", "22", "3F", "42", "53400", "55000", "58P01")
+"""Prefixes of SQLSTATE for which no retry helps, such as a missing right or a lost slot."""
+
+
+@contextmanager
+def translated(url: DatabaseUrl) -> Iterator[None]:
+    """Turn psycopg's errors into those that the worker knows."""
+    try:
+        yield
+    except psycopg.Error as error:
+        text, state = f"{url}: {url.text_of(error)}", error.sqlstate or ""
+        if state.startswith(_LASTING_STATES) or type(error) is psycopg.ProgrammingError:
+            raise ConnectorError(text) from None
+        raise ConnectionError(text) from None
+
+
+@contextmanager
+def connect(url: DatabaseUrl, **settings: str) -> Iterator[Connection]:
+    """A connection in autocommit mode. Closing it abandons a command that is still running."""
+    options: dict[str, Any] = url.postgres_settings() | settings
+    connection = psycopg.connect(
+        url.with_scheme("postgresql"), autocommit=True, prepare_threshold=None, **options
+    )
+    try:
+        connection.execute(_SESSION)
+        yield connection
+    finally:
+        connection.close()
+
+
+def one_row(connection: Connection, query: str, *values: object) -> tuple[Any, ...]:
+    """The first row of a query; empty if there is none."""
+    return connection.execute(query, values or None).fetchone() or ()
+
+
+class Command:
+    """A command that takes long, or starts a COPY. psycopg has no calls for replication."""
+
+    def __init__(self, connection: Connection, text: str) -> None:
+        self._libpq = connection.pgconn
+        self._libpq.send_query(text.encode())
+        self._flush()
+        self.has_ended = False
+
+    def wait_for_result(self) -> Chunks:
+        """Yield empty chunks until the command has ended, or its COPY has begun."""
+        libpq = self._libpq
+        while True:
+            while libpq.is_busy():
+                if not self._receive(WAIT_S):
+                    yield Chunk()
+            result = libpq.get_result()
+            if result is None or result.status in (ExecStatus.COPY_OUT, ExecStatus.COPY_BOTH):
+                return
+            if result.status == ExecStatus.COPY_IN:
+                raise psycopg.OperationalError("the server has ended the replication")
+            if result.status == ExecStatus.FATAL_ERROR:
+                raise psycopg.errors.error_from_result(result)
+
+    def read(self) -> tuple[list[bytes], bool]:
+        """The COPY's next messages, and whether they fill a chunk. Waits briefly for the first."""
+        take, size_bytes, may_wait = self._libpq.get_copy_data, 0, True
+        messages: list[bytes] = []
+        while size_bytes < CHUNK_BYTES and len(messages) < CHUNK_MESSAGES:
+            length, data = take(1)
+            if length > 0:
+                messages.append(bytes(data))
+                size_bytes += length
+            elif length == 0 and self._receive(WAIT_S if may_wait and not messages else 0):
+                may_wait = False
+            else:
+                self.has_ended = length < 0
+                return messages, False
+        return messages, True
+
+    def send(self, message: bytes) -> None:
+        """Send a message of a COPY in both directions."""
+        self._libpq.put_copy_data(message)
+        self._flush()
+
+    def _flush(self) -> None:
+        while self._libpq.flush():
+            self._is_ready(selectors.EVENT_WRITE, WAIT_S)
+
+    def _receive(self, wait_s: float) -> bool:
+        if not self._is_ready(selectors.EVENT_READ, wait_s):
+            return False
+        self._libpq.consume_input()
+        return True
+
+    def _is_ready(self, event: int, wait_s: float) -> bool:
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._libpq.socket, event)
+            return bool(selector.select(wait_s))

@@ -1,0 +1,180 @@
+"""Turns the messages of logical replication into changes, and counts how far they reach. No I/O.
+
+Source: PostgreSQL's manual, "Streaming Replication Protocol" and "Logical Replication Message
+Formats". Version 1 of pgoutput sends each transaction whole, after its commit.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable, Sequence
+from operator import itemgetter
+from typing import Any, Final
+
+from flowlog.streams.connectors.protocols import ConnectorError
+
+from .catalog import Table
+from .progress import START_ANEW, Progress
+from .records import Change
+
+_EPOCH_MS: Final = 946_684_800_000
+"""PostgreSQL counts time from the year 2000."""
+_BODY: Final = 26
+"""Where a message's fields begin: after "w", two LSNs, a time and the message's kind."""
+_KEEPALIVE: Final = struct.Struct(">xQ8x?")
+_STATUS: Final = struct.Struct(">cQQQq?")
+_BEGIN: Final = struct.Struct(">QqI")
+_COMMIT: Final = struct.Struct(">9xQ")
+_COLUMN_TYPE: Final = struct.Struct(">Ii")
+_number_at: Final = struct.Struct(">I").unpack_from
+_UNCHANGED: Final = object()
+_DATA, _TEXT, _NULL, _NEW = b"wtnN"
+_BEGINS, _COMMITS, _RELATION, _INSERT, _UPDATE, _DELETE, _TRUNCATE = b"BCRIUDT"
+
+
+def status_message(confirmed_lsn: int, now_ms: int) -> bytes:
+    """Tells the server that it may forget what is before `confirmed_lsn`."""
+    return _STATUS.pack(b"r", *[confirmed_lsn] * 3, (now_ms - _EPOCH_MS) * 1000, False)
+
+
+class Decoder:
+    """Follows one table, and keeps `progress` up to date.
+
+    changes: what was decoded, in runs. A run's number is that of the first range of the snapshot
+        that sees it, or None. The caller takes them away.
+    last_keys: of those ranges.
+    """
+
+    def __init__(self, table: Table, progress: Progress) -> None:
+        self.changes: list[tuple[int | None, list[Change]]] = []
+        self.last_keys = [one.last_key for one in progress.ranges]
+        self.is_in_transaction = False
+        self.wants_reply = False
+        self._table = table
+        self._progress = progress
+        self._key_of = itemgetter(*table.key_places)
+        self._pick: Callable[[Sequence[Any]], Sequence[Any]] = tuple
+        """From the cells of a message to those of `table.columns`."""
+        self._problem = ""
+        """Why the changes that follow cannot be read."""
+        self._seen_from: int | None = None
+        self._time_ms = self._count = 0
+
+    def feed(self, messages: Iterable[bytes]) -> None:
+        """Raises ConnectorError at a change that records cannot express. Those before it stand."""
+        progress, oid = self._progress, self._table.oid.to_bytes(4)
+        for message in messages:
+            if message[0] != _DATA:
+                self._keep_alive(message)
+                continue
+            kind = message[_BODY - 1]
+            if kind in (_INSERT, _UPDATE, _DELETE):
+                if message.startswith(oid, _BODY):
+                    self._count += 1
+                    if self._count > progress.open_count and self._seen_from != 0:
+                        self._change(kind, message)
+                        progress.open_count = self._count
+            elif kind == _BEGINS:
+                self._begin(*_BEGIN.unpack_from(message, _BODY))
+            elif kind == _COMMITS:
+                (progress.lsn,) = _COMMIT.unpack_from(message, _BODY)
+                progress.open_lsn = progress.open_count = 0
+                self.is_in_transaction = False
+            elif kind == _RELATION and message.startswith(oid, _BODY):
+                self._relation(message)
+            elif kind == _TRUNCATE:
+                self._truncate(message)
+
+    def _keep_alive(self, message: bytes) -> None:
+        sent_lsn, wants_reply = _KEEPALIVE.unpack(message)
+        self.wants_reply |= wants_reply
+        if not self.is_in_transaction:
+            self._progress.lsn = max(self._progress.lsn, sent_lsn)
+
+    def _begin(self, commit_lsn: int, time_us: int, xid: int) -> None:
+        progress = self._progress
+        if commit_lsn != progress.open_lsn:
+            progress.open_lsn, progress.open_count = commit_lsn, 0
+        self.is_in_transaction, self._count, self._seen_from = True, 0, None
+        self._time_ms = _EPOCH_MS + time_us // 1000
+        if commit_lsn > progress.overlap_lsn:
+            progress.ranges.clear()
+        else:
+            seeing = (at for at, one in enumerate(progress.ranges) if one.sees(xid))
+            self._seen_from = next(seeing, None)
+
+    def _relation(self, message: bytes) -> None:
+        """The table's columns, as of the changes that follow."""
+        at = message.index(0, message.index(0, _BODY + 4) + 1) + 2
+        count, at = int.from_bytes(message[at : at + 2]), at + 2
+        found: dict[str, tuple[int, int]] = {}
+        for place in range(count):
+            end = message.index(0, at + 1)
+            found[message[at + 1 : end].decode()] = place, _number_at(message, end + 1)[0]
+            at = end + 1 + _COLUMN_TYPE.size
+        places, self._problem = [], ""
+        for column in self._table.columns:
+            place, type_oid = found.get(column.name, (0, None))
+            places.append(place)
+            if type_oid != column.type_oid:
+                self._problem = f"has changed or lost its column {column.name!r}"
+        self._pick = itemgetter(*places) if len(places) > 1 else lambda cells: [cells[places[0]]]
+
+    def _truncate(self, message: bytes) -> None:
+        (count,) = _number_at(message, _BODY)
+        oids = struct.unpack_from(f">{count}I", message, _BODY + 5)
+        if self._table.oid in oids and self._seen_from != 0:
+            raise self._error("was truncated, and PostgreSQL does not say which rows it had")
+
+    def _change(self, kind: int, message: bytes) -> None:
+        if self._problem:
+            raise self._error(self._problem)
+        if not self.changes or self.changes[-1][0] != self._seen_from:
+            self.changes.append((self._seen_from, []))
+        changes, time_ms = self.changes[-1][1], self._time_ms
+        cells, at = _tuple_at(message, _BODY + 5)
+        row, old = self._pick(cells), None
+        if kind == _UPDATE and message[_BODY + 4] != _NEW:
+            old, row = row, self._pick(_tuple_at(message, at + 1)[0])
+        if _UNCHANGED in row:
+            row = self._completed(row, old)
+        if old is not None and self._key_of(old) != self._key_of(row):
+            changes.append((self._with_key(old), True, time_ms))
+        is_deleted = kind == _DELETE
+        changes.append((self._with_key(row) if is_deleted else row, is_deleted, time_ms))
+
+    def _with_key(self, old: Sequence[Any]) -> Sequence[Any]:
+        if any(old[at] is None for at in self._table.key_places):
+            raise self._error("has a replica identity without its primary key")
+        return old
+
+    def _completed(self, row: Sequence[Any], old: Sequence[Any] | None) -> list[Any]:
+        """Large values that an update has not changed are only in the old row."""
+        cells = list(row)
+        for at, column in enumerate(self._table.columns):
+            if cells[at] is _UNCHANGED:
+                if old is None or not isinstance(old[at], bytes):
+                    raise self._error(
+                        f"has lost REPLICA IDENTITY FULL, so an update lacks {column.name!r}"
+                    )
+                cells[at] = old[at]
+        return cells
+
+    def _error(self, problem: str) -> ConnectorError:
+        return ConnectorError(f"table {self._table.name} {problem}", hint=START_ANEW)
+
+
+def _tuple_at(message: bytes, at: int) -> tuple[list[Any], int]:
+    """The cells of a row, and where they end."""
+    cells: list[Any] = []
+    count, at = message[at] << 8 | message[at + 1], at + 2
+    for _ in range(count):
+        kind = message[at]
+        if kind == _TEXT:
+            start = at + 5
+            at = start + _number_at(message, at + 1)[0]
+            cells.append(message[start:at])
+        else:
+            cells.append(None if kind == _NULL else _UNCHANGED)
+            at += 1
+    return cells, at

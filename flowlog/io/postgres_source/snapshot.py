@@ -1,0 +1,122 @@
+"""Copies a table's rows in the order of their key, and tells which changes the copy already has.
+
+PostgreSQL's snapshot ends with its connection. So each attempt copies the next range of keys under a
+snapshot of its own. The slot is older than all of them, and a change from it counts only if the
+snapshot of its key's range does not see its transaction.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from psycopg import RawCursor
+from psycopg.sql import Identifier, Literal
+
+from flowlog.streams.connectors.protocols import Chunk
+
+from .catalog import Column, Table
+from .connection import WAIT_S, Chunks, Command, Connection, one_row
+from .progress import Progress, Range
+from .records import Cells, Change, RecordMaker
+
+_ESCAPE: Final = re.compile(rb"\\(.)")
+_ESCAPED: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
+_SNAPSHOT: Final = """
+SELECT pg_current_snapshot()::text, (pg_current_wal_insert_lsn() - '0/0')::bigint,
+    (extract(epoch FROM statement_timestamp()) * 1000)::bigint
+"""
+
+
+def wait_for_older_transactions(connection: Connection, wait: Callable[[float], object]) -> Chunks:
+    """A commit is in the log before others can see it. The slot might start between the two."""
+    (xid,) = one_row(connection, "SELECT pg_current_xact_id()::text")
+    query = "SELECT pg_snapshot_xmin(pg_current_snapshot()) > %s::xid8"
+    while not one_row(connection, query, xid)[0]:
+        yield Chunk()
+        wait(WAIT_S)
+
+
+def copy_rows(
+    connection: Connection, table: Table, maker: RecordMaker, progress: Progress
+) -> Chunks:
+    """Yield the rows after the last range, and keep `progress` up to date."""
+    # The lock comes first: a table that is rewritten looks empty to an older snapshot.
+    begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK {table.name} IN ACCESS SHARE MODE"
+    yield from Command(connection, begin).wait_for_result()
+    snapshot, progress.overlap_lsn, time_ms = one_row(connection, _SNAPSHOT)
+    _, xmax, running = snapshot.split(":")
+    command = Command(connection, _copy_statement(table, progress.ranges))
+    current = Range(int(xmax), frozenset(int(xid) for xid in running.split(",") if xid))
+    progress.ranges.append(current)
+    yield from command.wait_for_result()
+    while not command.has_ended:
+        lines, _ = command.read()
+        if not lines:
+            yield Chunk()
+            continue
+        changes = [(_cells(line), False, time_ms) for line in lines]
+        current.last_key = _key_text(table, changes[-1][0])
+        records, bad_rows = maker.records(changes)
+        yield Chunk(records, progress.positions(), bad_rows, has_more=True)
+    yield from command.wait_for_result()
+    connection.execute("COMMIT")
+    progress.is_copied = True
+    yield Chunk(positions=progress.positions())
+
+
+def up_to_key(
+    connection: Connection, table: Table, changes: Sequence[Change], last_key: Sequence[str]
+) -> list[Change]:
+    """The changes whose key is not after `last_key`. Only the server knows the order of keys."""
+    numbers = range(1, len(table.key) + 1)
+    keys = ", ".join(_typed(f"k{n}", one) for n, one in zip(numbers, table.key, strict=True))
+    query = (
+        f"SELECT ({keys}) <= ({_key_literal(table, last_key)})"
+        f" FROM unnest({', '.join(f'${n}::text[]' for n in numbers)}) WITH ORDINALITY"
+        f" AS keys ({', '.join(f'k{n}' for n in numbers)}, place) ORDER BY place"
+    )
+    parts = zip(*(_key_text(table, cells) for cells, _, _ in changes), strict=True)
+    with RawCursor(connection) as cursor:
+        answers = cursor.execute(query, list(map(list, parts))).fetchall()
+    return [change for change, (is_before,) in zip(changes, answers, strict=True) if is_before]
+
+
+def _copy_statement(table: Table, ranges: Sequence[Range]) -> str:
+    names, key = _listed(table.columns), _listed(table.key)
+    where = f"WHERE ({key}) > ({_key_literal(table, ranges[-1].last_key)})" if ranges else ""
+    return f"COPY (SELECT {names} FROM {table.name} {where} ORDER BY {key}) TO STDOUT"
+
+
+def _listed(columns: Sequence[Column]) -> str:
+    return ", ".join(Identifier(one.name).as_string() for one in columns)
+
+
+def _key_literal(table: Table, key: Sequence[str]) -> str:
+    """COPY takes no parameters."""
+    parts = zip(key, table.key, strict=True)
+    return ", ".join(_typed(Literal(text).as_string(), column) for text, column in parts)
+
+
+def _typed(text: str, column: Column) -> str:
+    return f"{text}::{column.type}" + (f" COLLATE {column.collation}" if column.collation else "")
+
+
+def _key_text(table: Table, cells: Cells) -> list[str]:
+    return [(cells[at] or b"").decode() for at in table.key_places]
+
+
+def _cells(line: bytes) -> Cells:
+    """A line of COPY's text format."""
+    cells = line[:-1].split(b"\t")
+    if b"\\" not in line:
+        return cells
+    return [
+        (None if cell == b"\\N" else _ESCAPE.sub(_unescaped, cell)) if b"\\" in cell else cell
+        for cell in cells
+    ]
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    return _ESCAPED.get(found[1], found[1])
