@@ -6,11 +6,11 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import Broker, PartitionState
-from flowlog.client.settings import Address
+from flowlog.client.settings import Address, ClientSettings
 from flowlog.streams.topology.names import RESET_SUFFIX
 
 INTERVAL_MIN_S: Final = 2.0
@@ -44,36 +44,45 @@ class Catalog:
         return min(max(INTERVAL_MIN_S, count / PARTITIONS_PER_S), INTERVAL_MAX_S)
 
 
-class CatalogCache:
-    """Its methods raise `ClientError` if the cluster does not respond."""
+class CatalogCache(Cluster):
+    """A cluster whose `metadata` is shared too: listing groups or transactions asks for it twice.
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._last: Catalog | None = None
+    Use it to watch, and a plain `Cluster` for changes. Its methods raise `ClientError`.
+    """
+
+    def __init__(self, settings: ClientSettings) -> None:
+        super().__init__(settings)
+        self._last: tuple[Catalog, Any] | None = None
         self._lock = threading.Lock()
 
     def recent(self) -> Catalog:
         """While the sampler runs, it keeps the catalog recent, and this call does not wait."""
-        last = self._last
-        if last is not None and time.monotonic() - last.read_s < 2 * last.interval_s:
-            return last
-        return self.read()
+        return self._within(intervals=3)[0]
 
     def read(self) -> Catalog:
-        """Ask the cluster. Callers at the same time share one request."""
-        asked_s = time.monotonic()
-        with self._lock:
-            if self._last is None or self._last.read_s < asked_s:
-                self._last = _read(self._cluster)
-            return self._last
+        """Ask the cluster."""
+        return self._within(intervals=0)[0]
+
+    def metadata(self) -> Any:
+        return self._within(intervals=0.5)[1]
 
     def forget(self) -> None:
         with self._lock:
             self._last = None
 
+    def _within(self, *, intervals: float) -> tuple[Catalog, Any]:
+        """Callers at the same time share one request."""
+        asked_s, last = time.monotonic(), self._last
+        if last is not None and asked_s - last[0].read_s < intervals * last[0].interval_s:
+            return last
+        with self._lock:
+            if self._last is None or self._last[0].read_s < asked_s:
+                metadata = super().metadata()
+                self._last = _catalog_of(metadata), metadata
+            return self._last
 
-def _read(cluster: Cluster) -> Catalog:
-    metadata = cluster.metadata()
+
+def _catalog_of(metadata: Any) -> Catalog:
     brokers = sorted(
         Broker(one.id, Address(one.host, one.port), None, False)
         for one in metadata.brokers.values()

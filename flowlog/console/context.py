@@ -27,8 +27,8 @@ class Context:
         self.mode = mode
         self.closing = closing
         self.cluster = Cluster(settings)
-        self.catalog = CatalogCache(self.cluster)
-        self.sampler = Sampler(self.cluster, self.catalog, closing)
+        self.catalog = CatalogCache(settings)
+        self.sampler = Sampler(self.catalog, closing)
         self.activities = Activities(self.cluster, workers)
         self.stack = ExitStack()
         """What is closed with the console."""

@@ -8,7 +8,6 @@ import time
 from math import inf
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
@@ -34,10 +33,9 @@ TREND_POINTS: Final = 40
 class Sampler:
     """Thread-safe. A sample is never changed once it is handed out."""
 
-    def __init__(self, cluster: Cluster, catalog: CatalogCache, closing: threading.Event) -> None:
+    def __init__(self, catalog: CatalogCache, closing: threading.Event) -> None:
         self.error: FlowlogError | None = None
         """Why the last sample failed."""
-        self._cluster = cluster
         self._catalog = catalog
         self._closing = closing
         self._history = History()
@@ -133,7 +131,7 @@ class Sampler:
 
     def _take(self, before: Sample | None) -> Sample | FlowlogError:
         try:
-            return take_sample(self._cluster, self._catalog.read(), before)
+            return take_sample(self._catalog, self._catalog.read(), before)
         except FlowlogError as error:
             return error
         except Exception as error:  # The pages must say so, and the next sample may succeed.

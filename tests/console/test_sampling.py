@@ -5,12 +5,14 @@ import threading
 import pytest
 
 from flowlog.client.errors import ClientError
+from flowlog.client.records import OutgoingRecord
 from flowlog.client.unread import Unread
-from flowlog.console import sample, sampler
+from flowlog.console import catalog, sample, sampler
 from flowlog.console.catalog import CatalogCache
 from flowlog.console.history import KEPT_MS, History
 from flowlog.console.sample import Lag
 from flowlog.console.sampler import Sampler
+from tests.console.world import commit, write
 from tests.e2e.waiting import wait_until
 
 A, B = ("lag", "a"), ("lag", "b")
@@ -58,7 +60,7 @@ def test_the_lag_of_several_partitions(waits, expected):
 @pytest.fixture
 def watching(cluster):
     closing = threading.Event()
-    watcher = Sampler(cluster, CatalogCache(cluster), closing)
+    watcher = Sampler(CatalogCache(cluster.settings), closing)
     yield watcher
     closing.set()
     watcher.wait_closed()
@@ -99,3 +101,16 @@ def test_a_sample_that_hangs_makes_the_last_one_late(watching, monkeypatch):
     finally:
         answer.set()
     wait_until(lambda: watching.late_s() == 0, what="on time")
+
+
+@pytest.mark.e2e
+def test_a_sample_asks_for_all_metadata_once(cluster, flowlog_topic, monkeypatch):
+    topic = flowlog_topic()
+    write(cluster, topic, OutgoingRecord(None, b"unread"))
+    commit(cluster, topic, topic, 0)
+    monkeypatch.setattr(catalog, "INTERVAL_MIN_S", 3600)
+    monkeypatch.setattr(catalog, "INTERVAL_MAX_S", 3600)
+    shared = CatalogCache(cluster.settings)
+    read = shared.read()
+    assert sample.take_sample(shared, read, None).groups[topic].lag().lag == 1
+    assert shared.recent() is read

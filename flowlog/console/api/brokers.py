@@ -94,7 +94,7 @@ def show_broker(context: Context, id: int) -> dict[str, Any]:
     folders = ask(lambda broker: describe_log_dirs(context.settings, broker.address, {}))
     return {
         **row,
-        "directories": folders and [{**one._asdict(), "sizes": None} for one in folders],
+        "directories": folders and [one._asdict() for one in folders],
         "settings": ask(lambda _: describe_settings(context.cluster, ResourceKind.BROKER, str(id))),
         "refusals": refusals,
     }

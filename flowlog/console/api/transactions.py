@@ -21,7 +21,7 @@ def list_transactions(
 ) -> dict[str, Any]:
     """Open ones come first."""
     folded = search.casefold()
-    with closing(TransactionAdmin(context.cluster)) as admin:
+    with closing(TransactionAdmin(context.catalog)) as admin:
         listed = admin.list_transactions(Filters())
         matching = [one for one in listed if folded in one.transactional_id.casefold()]
         matching.sort(key=lambda one: (one.state != "Ongoing", one.transactional_id))

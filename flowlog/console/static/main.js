@@ -71,7 +71,13 @@ function Help({ onClose }) {
   ];
   return html`<${Dialog} title="Keyboard shortcuts" onClose=${onClose}>
     <dl class="dialog-body shortcuts">
-      ${rows.map(([text, ...keys]) => html`<div><dt>${text}</dt><dd>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dd></div>`)}
+      ${rows.map(
+        ([text, ...keys]) =>
+          html`<div><dt>${text}</dt><dd>${keys.map(
+            (key) => html`<kbd>
+        ${key}</kbd>`,
+          )}</dd></div>`,
+      )}
     </dl>
   <//>`;
 }
@@ -86,7 +92,12 @@ function Connection({ status: { data, error } }) {
   return html`<div class="connection" title=${data?.failure?.error ?? data?.bootstrap}>
     <span class="dot ${tone}" />
     <div>
-      <b>${text}${data && !data.allows_changes && html`<span class="read-only"><${Icon} name="lock" />read-only</span>`}</b>
+      <b>${text}${
+        data &&
+        !data.allows_changes &&
+        html`<span class="read-only">
+        <${Icon} name="lock" />read-only</span>`
+      }</b>
       <code>${data?.bootstrap}</code>
     </div>
   </div>`;
@@ -98,7 +109,8 @@ async function logOut() {
 }
 
 function NotFound() {
-  return html`<${Page} title="Not found"><div class="card"><${Empty} icon="search" title="There is no such page" /></div><//>`;
+  return html`<${Page} title="Not found"><div class="card">
+    <${Empty} icon="search" title="There is no such page" /></div><//>`;
 }
 
 function Content({ page, names, query }) {
@@ -144,16 +156,20 @@ function Console() {
       </nav>
       <${Connection} status=${status} />
       <div class="side-tools">
-        <button class="button quiet square" aria-label="Switch the theme" title="Switch the theme" onClick=${toggleTheme}>
+        <button class="button quiet square" aria-label="Switch the theme" title="Switch the theme"
+          onClick=${toggleTheme}>
           <span class="when-light"><${Icon} name="moon" /></span><span class="when-dark"><${Icon} name="sun" /></span>
         </button>
-        <${Button} tone="quiet optional" icon="keyboard" label="Keyboard shortcuts" onClick=${() => setShowsHelp(true)} />
+        <${Button} tone="quiet optional" icon="keyboard" label="Keyboard shortcuts"
+          onClick=${() => setShowsHelp(true)} />
         ${status.data?.has_login && html`<${Button} tone="quiet" icon="log-out" label="Log out" onClick=${logOut} />`}
       </div>
     </aside>
     <main class="stack">
-      ${status.data?.late_seconds > 0 &&
-      html`<${Notice} tone="warn">The cluster is slow to respond. Rates, lag and replicas are out of date.<//>`}
+      ${
+        status.data?.late_seconds > 0 &&
+        html`<${Notice} tone="warn">The cluster is slow to respond. Rates, lag and replicas are out of date.<//>`
+      }
       <${Content} key=${place} page=${section?.pages[names.length] ?? NotFound} names=${names} query=${query} />
     </main>
     <div class="toasts" role="status">

@@ -87,7 +87,8 @@ function Topic({ topic, flow, style }) {
   return html`<a class="node topic ${topic.role}" style=${style} href=${link} title=${topic.name}>
     <span class="node-title"><${Icon} name="layers" /><b>${topic.name}</b></span>
     <span class="node-numbers">
-      <span title=${flow.read == null ? "With transaction markers" : null}>${format.rate(flow.read ?? flow.written)}</span>
+      <span title=${flow.read == null ? "With transaction markers" : null}>
+        ${format.rate(flow.read ?? flow.written)}</span>
       <span>${flow.lag > 0 ? `lag ${format.short(flow.lag)}` : topic.role.replace("_", " ")}</span>
     </span>
   </a>`;
@@ -138,7 +139,10 @@ export function Topology({ activity, flows }) {
             return html`<path class=${names} d=${pathOf(drawing, edge)} marker-end="url(#arrow)" />`;
           })}
         </svg>
-        ${graph.topics.map((one) => html`<${Topic} topic=${one} flow=${flowOf.get(one.name)} style=${place(one.id)} />`)}
+        ${graph.topics.map(
+          (one) => html`<${Topic} topic=${one} flow=${flowOf.get(one.name)}
+          style=${place(one.id)} />`,
+        )}
         ${graph.steps.map(
           (
             one,

@@ -41,8 +41,10 @@ export function RecordDetail({ record: listed, keepsHeader = () => true }) {
     </div>
     ${headers.length > 0 && html`<div class="card"><${Table} columns=${HEADER_COLUMNS} rows=${headers} /></div>`}
     <div class="row spread">
-      <span class="muted"><${RecordLink} ...${placeOf(record)} /> · ${format.time(record.timestamp_ms, { exact: true })}</span>
-      <${Opens} icon="send" dialog=${(close) => html`<${ProduceDialog} topic=${record.topic} from=${record} onClose=${close} />`}>
+      <span class="muted">
+        <${RecordLink} ...${placeOf(record)} /> · ${format.time(record.timestamp_ms, { exact: true })}</span>
+      <${Opens} icon="send"
+        dialog=${(close) => html`<${ProduceDialog} topic=${record.topic} from=${record} onClose=${close} />`}>
         Produce a copy
       <//>
     </div>
@@ -104,7 +106,8 @@ export function ProduceDialog({ topic, from, partitionCount = 0, onDone, onClose
       <${Select} options=${[["", "By key"], ...partitions]} value=${partition} onChange=${setPartition} />
     <//>`
     }
-    <div class="wide"><${Check} label="Tombstone: a record without a value" checked=${isTombstone} onChange=${setTombstone} /></div>
+    <div class="wide"><${Check} label="Tombstone: a record without a value" checked=${isTombstone}
+      onChange=${setTombstone} /></div>
   <//>`;
 }
 

@@ -44,3 +44,13 @@ export function Loaded({ from, children: show }) {
   }
   ${data ? show(data) : !error && html`<${Loading} />`}`;
 }
+
+/** The state of a feed of `useFeed`, with the button that pauses it. */
+export function FeedBar({ feed, isOn, setOn, note }) {
+  const state = !isOn ? "Paused" : feed.isOpen ? "Following" : "Connecting";
+  return html`<div class="toolbar">
+      <${Button} icon=${isOn ? "pause" : "play"} onClick=${() => setOn(!isOn)}>${isOn ? "Pause" : "Resume"}<//>
+      <span class="live ${feed.isOpen ? "on" : ""}">${state}${note && `; ${note}`}</span>
+    </div>
+    ${feed.error && html`<${Failure} error=${feed.error} />`}`;
+}

@@ -57,12 +57,19 @@ export function Value({ title, field, missing = "null" }) {
   const decoded = field?.format && !["text", "binary"].includes(field.format) && ` · ${field.format}`;
   return html`<div class="value">
     <header>
-      <h3>${title} ${field?.size_bytes != null && html`<span class="note">${format.bytes(field.size_bytes)}${decoded}</span>`}</h3>
+      <h3>${title} ${
+        field?.size_bytes != null &&
+        html`<span class="note">
+        ${format.bytes(field.size_bytes)}${decoded}</span>`
+      }</h3>
       ${
         field &&
         html`<div class="row">
         <div class="segments">
-          ${views.map((one) => html`<button type="button" aria-pressed=${one === view} onClick=${() => setChosen(one)}>${one}</button>`)}
+          ${views.map(
+            (one) => html`<button type="button" aria-pressed=${one === view}
+            onClick=${() => setChosen(one)}>${one}</button>`,
+          )}
         </div>
         <${CopyButton} text=${text ?? field.base64} label=${text == null ? "Copy as base64" : "Copy"} />
       </div>`

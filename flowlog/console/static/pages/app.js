@@ -85,7 +85,8 @@ function progressOf(task) {
       ? `Waits for ${task.waits_for}`
       : html`<span class="muted">Waits for nothing</span>`;
   const total = task.restored + task.remaining;
-  return html`<span class="row"><${Meter} share=${total ? task.restored / total : 0} />${format.count(task.remaining)} records to restore</span>`;
+  return html`<span class="row"><${Meter} share=${total ? task.restored / total : 0} />
+    ${format.count(task.remaining)} records to restore</span>`;
 }
 
 const TASK_COLUMNS = [
@@ -118,7 +119,8 @@ const WORKER_COLUMNS = [
     title: "Worker",
     grow: true,
     cell: (worker) =>
-      html`<code>${worker.address || worker.host}</code><p class="note">${worker.problem || worker.report?.unready_reason}</p>`,
+      html`<code>${worker.address || worker.host}</code><p class="note">
+        ${worker.problem || worker.report?.unready_reason}</p>`,
   },
   { title: "State", cell: (worker) => html`<${State} of=${workerState(worker)} />` },
   ofReport("Up for", (report) => format.duration(report.uptime_s)),
@@ -148,7 +150,8 @@ function errorDetail(error) {
   return html`<div class="stack">
     <pre class="block">${error.error}${error.place && `\nat ${error.place}`}</pre>
     <div class="key-value">
-      <${Value} title="Key" field=${field(error.key)} missing="no key" /><${Value} title="Value" field=${field(error.value)} />
+      <${Value} title="Key" field=${field(error.key)} missing="no key" />
+        <${Value} title="Value" field=${field(error.value)} />
     </div>
     ${error.offset != null && html`<p class="muted">The whole record: <${RecordLink} ...${error} /></p>`}
   </div>`;
@@ -213,7 +216,8 @@ function App({ app, query }) {
 
 export function AppPage({ names: [name], query }) {
   const app = useApi("app", { name });
-  return html`<${Page} title=${name} parents=${[["Apps", ["apps"]]]} badges=${app.data && html`<${State} of=${app.data.state} />`}>
+  return html`<${Page} title=${name} parents=${[["Apps", ["apps"]]]}
+    badges=${app.data && html`<${State} of=${app.data.state} />`}>
     <${Loaded} from=${app}>${(data) => html`<${App} app=${data} query=${query} />`}<//>
   <//>`;
 }

@@ -21,6 +21,12 @@ export function Replicas({ of: { leader, replicas, in_sync } }) {
   </span>`;
 }
 
+function stateOf({ leader, replicas, in_sync, is_moving }) {
+  if (leader == null) return "offline";
+  if (is_moving) return "moving";
+  return in_sync.length < replicas.length ? "under-replicated" : "in sync";
+}
+
 const brokerBadges = (broker) => html`<${State} of=${broker.is_away ? "down" : "up"} />
   ${broker.is_controller && html`<${Badge} tone="info">controller<//>`}`;
 
@@ -29,7 +35,8 @@ const BROKER_COLUMNS = [
     title: "Broker",
     grow: true,
     cell: (broker) =>
-      html`<span class="row"><${Link} to=${["brokers", broker.id]}>Broker ${broker.id}<//>${brokerBadges(broker)}</span>`,
+      html`<span class="row"><${Link} to=${["brokers", broker.id]}>Broker ${broker.id}<//>
+        ${brokerBadges(broker)}</span>`,
   },
   {
     title: "Address",
@@ -82,8 +89,7 @@ const REPLICA_COLUMNS = [
   {
     title: "State",
     optional: true,
-    cell: (one) =>
-      html`<${State} of=${one.is_moving ? "moving" : one.leader == null ? "offline" : one.in_sync.length < one.replicas.length ? "under-replicated" : "in sync"} />`,
+    cell: (one) => html`<${State} of=${stateOf(one)} />`,
   },
 ];
 const FOLDER_COLUMNS = [
@@ -106,9 +112,8 @@ function ReplicaList({ broker, query }) {
   return html`<${Card}>
     <div class="toolbar"><${Search} query=${query} label="Search topics" /></div>
     <${Loaded} from=${replicas}>
-      ${(
-        page,
-      ) => html`<${Table} columns=${REPLICA_COLUMNS} rows=${page.partitions} empty=${html`<${Empty} icon="layers" title="No partitions" />`} />
+      ${(page) => html`<${Table} columns=${REPLICA_COLUMNS} rows=${page.partitions}
+        empty=${html`<${Empty} icon="layers" title="No partitions" />`} />
         <${Pager} page=${page} noun="partition" />`}
     <//>
   <//>`;
@@ -117,9 +122,11 @@ function ReplicaList({ broker, query }) {
 function Quorum({ cluster: { quorum, has_quorum } }) {
   const note = quorum && `epoch ${quorum.epoch}, ${format.count(quorum.high_watermark)} records committed`;
   const empty = has_quorum
-    ? html`<${Empty} icon="triangle-alert" title="The quorum has no leader">A majority of the voters is unavailable.<//>`
+    ? html`<${Empty} icon="triangle-alert" title="The quorum has no leader">
+      A majority of the voters is unavailable.<//>`
     : html`<${Empty} icon="server" title="This cluster does not describe its quorum" />`;
-  return html`<${Card} title="Metadata quorum" note=${note}><${Table} columns=${QUORUM_COLUMNS} rows=${quorum?.members ?? []} empty=${empty} /><//>`;
+  return html`<${Card} title="Metadata quorum" note=${note}>
+    <${Table} columns=${QUORUM_COLUMNS} rows=${quorum?.members ?? []} empty=${empty} /><//>`;
 }
 
 export function BrokersPage({ query }) {
@@ -156,7 +163,11 @@ export function BrokerPage({ names: [id], query }) {
     ["Out of sync", format.count(broker.out_of_sync), broker.out_of_sync > 0 && "warn"],
   ]} />
     ${broker.refusals.map((text) => html`<${Notice} tone="warn">${format.sentence(text)}<//>`)}
-    ${broker.directories?.length > 0 && html`<${Card} title="Data directories"><${Table} columns=${FOLDER_COLUMNS} rows=${broker.directories} /><//>`}
+    ${
+      broker.directories?.length > 0 &&
+      html`<${Card} title="Data directories">
+      <${Table} columns=${FOLDER_COLUMNS} rows=${broker.directories} /><//>`
+    }
     <${Tabs} path=${["brokers", id]} current=${query.tab} tabs=${[
       { id: "replicas", title: "Replicas", show: () => html`<${ReplicaList} broker=${id} query=${query} />` },
       broker.settings && {
@@ -165,7 +176,8 @@ export function BrokerPage({ names: [id], query }) {
         show: () => html`<${Settings} settings=${broker.settings} query=${query} />`,
       },
     ]} />`;
-  return html`<${Page} title="Broker ${id}" parents=${[["Brokers", ["brokers"]]]} badges=${loaded.data && brokerBadges(loaded.data)}>
+  return html`<${Page} title="Broker ${id}" parents=${[["Brokers", ["brokers"]]]}
+    badges=${loaded.data && brokerBadges(loaded.data)}>
     <${Loaded} from=${loaded}>${show}<//>
   <//>`;
 }

@@ -30,7 +30,8 @@ const PARTITION_COLUMNS = [
     title: "Member",
     optional: true,
     cell: (one) =>
-      html`<div class="key"><code class="preview" title=${one.member_id}>${one.member_id ?? format.UNKNOWN}</code></div>`,
+      html`<div class="key"><code class="preview" title=${one.member_id}>
+        ${one.member_id ?? format.UNKNOWN}</code></div>`,
   },
   { title: "Committed", number: true, optional: true, cell: (one) => format.count(one.committed_offset) },
   { title: "End", number: true, optional: true, cell: (one) => format.count(one.end_offset) },
@@ -86,7 +87,11 @@ function ResetDialog({ group, ...props }) {
     planColumns=${PLAN_COLUMNS} ...${props}>
     <${Field} label="Move to"><${Select} options=${TARGETS} value=${target} onChange=${setTarget} /><//>
     <${Field} label="Topics"><${Select} options=${topics} value=${topic} onChange=${setTopic} /><//>
-    ${amounts[target] && html`<${Field} key=${target} label=${amounts[target][0]} wide><input name="amount" required ...${amounts[target][1]} /><//>`}
+    ${
+      amounts[target] &&
+      html`<${Field} key=${target} label=${amounts[target][0]} wide><input
+      name="amount" required ...${amounts[target][1]} /><//>`
+    }
   <//>`;
 }
 
@@ -101,10 +106,12 @@ function Group({ group }) {
   ]} />
     <${LagCharts} group=${group} />
     <${Card} title="Partitions">
-      <${Table} columns=${PARTITION_COLUMNS} rows=${group.partitions} empty=${html`<${Empty} icon="layers" title="No committed offsets" />`} />
+      <${Table} columns=${PARTITION_COLUMNS} rows=${group.partitions}
+        empty=${html`<${Empty} icon="layers" title="No committed offsets" />`} />
     <//>
     <${Card} title="Members">
-      <${Table} columns=${MEMBER_COLUMNS} rows=${group.members} empty=${html`<${Empty} icon="users" title="No members" />`} />
+      <${Table} columns=${MEMBER_COLUMNS} rows=${group.members}
+        empty=${html`<${Empty} icon="users" title="No members" />`} />
     <//>`;
 }
 

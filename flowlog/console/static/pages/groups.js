@@ -9,7 +9,8 @@ import * as format from "../lib/format.js";
 import { html } from "../lib/ui.js";
 
 export function GroupLink({ group }) {
-  return html`<span class="row"><${Link} to=${["groups", group.name]} />${group.is_app && html`<${Badge} tone="info">app<//>`}</span>`;
+  return html`<span class="row"><${Link} to=${["groups", group.name]} />
+    ${group.is_app && html`<${Badge} tone="info">app<//>`}</span>`;
 }
 
 const COLUMNS = [

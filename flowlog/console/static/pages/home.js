@@ -58,7 +58,8 @@ function Overview({ home }) {
       <div class="verdict ${tone}"><span class="halo"><${Icon} name=${icon} /></span><h2>${home.verdict}</h2></div>
       ${
         home.problems.length > 0 &&
-        html`<ul class="problems" aria-label="Open problems">${home.problems.map((one) => html`<${Problem} ...${one} />`)}</ul>`
+        html`<ul class="problems" aria-label="Open problems">
+          ${home.problems.map((one) => html`<${Problem} ...${one} />`)}</ul>`
       }
     </section>
     <${Stats} items=${[
@@ -79,10 +80,12 @@ function Overview({ home }) {
     <${Card} title="Apps"><${Table} columns=${APP_COLUMNS} rows=${home.apps} empty=${html`<${NoApps} />`} /><//>
     <div class="columns">
       <${Card} title="Largest lags">
-        <${Table} columns=${LAG_COLUMNS} rows=${home.lags} empty=${html`<${Empty} icon="circle-check" title="No group is behind" />`} />
+        <${Table} columns=${LAG_COLUMNS} rows=${home.lags}
+          empty=${html`<${Empty} icon="circle-check" title="No group is behind" />`} />
       <//>
       <${Card} title="Busiest topics">
-        <${Table} columns=${TOPIC_COLUMNS} rows=${home.topics} empty=${html`<${Empty} icon="layers" title="Nothing is being written" />`} />
+        <${Table} columns=${TOPIC_COLUMNS} rows=${home.topics}
+          empty=${html`<${Empty} icon="layers" title="Nothing is being written" />`} />
       <//>
     </div>`;
 }

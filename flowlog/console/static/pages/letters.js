@@ -67,7 +67,8 @@ export function Letters({ app, query }) {
       <${Button} icon="rotate-ccw" disabled=${chosen.length === 0} onClick=${() => setAction("Replay")}>Replay<//>
       <${Button} icon="trash-2" disabled=${chosen.length === 0} onClick=${() => setAction("Drop")}>Drop<//>
       <span class="push" />
-      <${Check} label="Replayed and dropped" checked=${Boolean(query.settled)} onChange=${(settled) => setQuery({ settled, offset: null })} />
+      <${Check} label="Replayed and dropped" checked=${Boolean(query.settled)}
+        onChange=${(settled) => setQuery({ settled, offset: null })} />
       <${Button} icon="refresh-cw" label="Refresh" onClick=${letters.reload} />
     </div>
     <${Loaded} from=${letters}>
@@ -81,7 +82,8 @@ export function Letters({ app, query }) {
     <//>
     ${
       action &&
-      html`<${ChangeDialog} title="${action} dead letters" verb=${action} tone=${action === "Drop" ? "danger" : "primary"}
+      html`<${ChangeDialog} title="${action} dead letters" verb=${action}
+        tone=${action === "Drop" ? "danger" : "primary"}
       path="letters/${action.toLowerCase()}" planColumns=${[idColumn, stepColumn, errorColumn]}
       body=${(_, plan) => ({ app, ids: (plan ?? chosen).map((letter) => letter.id) })}
       onDone=${letters.reload} onClose=${() => setAction(null)} />`

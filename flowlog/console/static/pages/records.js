@@ -2,7 +2,7 @@
 
 import { Button, Card, Check, Select } from "../components/basics.js";
 import { download, RecordDetail } from "../components/record.js";
-import { Empty, Failure, Loading, Notice } from "../components/states.js";
+import { Empty, Failure, FeedBar, Loading, Notice } from "../components/states.js";
 import { Search, Table } from "../components/table.js";
 import { Preview } from "../components/values.js";
 import { get, useFeed } from "../lib/api.js";
@@ -84,7 +84,11 @@ function Found({ filter, start, turn }) {
     <${RecordTable} topic=${filter.topic} records=${records} empty=${empty}
       summary="${format.plural(records.length, "record")}${searched}${held}">
       <${Button} icon="refresh-cw" label="Refresh" onClick=${reload} />
-      ${next && html`<${Button} aria-busy=${isBusy} onClick=${() => isBusy || load(state)}>${filter.text ? "Search further" : "Load more"}<//>`}
+      ${
+        next &&
+        html`<${Button} aria-busy=${isBusy} onClick=${() => isBusy || load(state)}>
+        ${filter.text ? "Search further" : "Load more"}<//>`
+      }
     <//>`;
 }
 
@@ -101,12 +105,8 @@ function Tail({ filter }) {
       }));
     },
   });
-  const left = skipped > 0 ? `; ${format.plural(skipped, "offset")} came too fast to show` : "";
-  return html`<div class="toolbar">
-      <${Button} icon=${isOn ? "pause" : "play"} onClick=${() => setOn(!isOn)}>${isOn ? "Pause" : "Resume"}<//>
-      <span class="live ${feed.isOpen ? "on" : ""}">${!isOn ? "Paused" : feed.isOpen ? "Following" : "Connecting"}${left}</span>
-    </div>
-    ${feed.error && html`<${Failure} error=${feed.error} />`}
+  const note = skipped > 0 && `${format.plural(skipped, "offset")} came too fast to show`;
+  return html`<${FeedBar} feed=${feed} isOn=${isOn} setOn=${setOn} note=${note} />
     <${Offline} partitions=${offline} />
     <${RecordTable} topic=${filter.topic} records=${records} summary="The last ${TAIL_ROWS} records are kept"
       empty=${html`<${Empty} title="No new records yet">They appear here as they are written.<//>`} />`;
@@ -134,7 +134,8 @@ export function Records({ topic, query, turn }) {
       <${Select} aria-label="Start" options=${STARTS} value=${from} onChange=${choose} />
       ${
         from === "time" &&
-        html`<input type="datetime-local" step="1" aria-label="Time" defaultValue=${at && format.time(Number(at)).replace(" ", "T")}
+        html`<input type="datetime-local" step="1" aria-label="Time"
+          defaultValue=${at && format.time(Number(at)).replace(" ", "T")}
         onChange=${(event) => event.target.value && setQuery({ at: new Date(event.target.value).getTime() })} />`
       }
       ${
@@ -144,11 +145,18 @@ export function Records({ topic, query, turn }) {
       }
       ${
         partitions.length > 1 &&
-        html`<${Select} aria-label="Partition" options=${[["", "All partitions"], ...partitions]} value=${query.partition ?? ""}
+        html`<${Select} aria-label="Partition" options=${[["", "All partitions"], ...partitions]}
+          value=${query.partition ?? ""}
         onChange=${(partition) => setQuery({ partition })} />`
       }
-      <${Check} label="Uncommitted too" checked=${Boolean(query.uncommitted)} onChange=${(uncommitted) => setQuery({ uncommitted })} />
+      <${Check} label="Uncommitted too" checked=${Boolean(query.uncommitted)}
+        onChange=${(uncommitted) => setQuery({ uncommitted })} />
     </div>
-    ${from === "live" ? html`<${Tail} key=${key} filter=${filter} />` : html`<${Found} key=${key} filter=${filter} start=${start} turn=${turn} />`}
+    ${
+      from === "live"
+        ? html`<${Tail} key=${key} filter=${filter} />`
+        : html`<${Found} key=${key} filter=${filter}
+      start=${start} turn=${turn} />`
+    }
   <//>`;
 }

@@ -2,7 +2,7 @@
 
 import { Badge, Button, Card, Link, Page, Select, Tabs } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
-import { Empty, Failure, Loaded, Notice } from "../components/states.js";
+import { Empty, FeedBar, Loaded, Notice } from "../components/states.js";
 import { Search, Table } from "../components/table.js";
 import { Preview, Value } from "../components/values.js";
 import { useApi, useFeed } from "../lib/api.js";
@@ -28,6 +28,11 @@ const windowColumn = {
   title: "Window start",
   cell: (row) => html`<span class="nowrap">${format.time(row.start)}</span>`,
 };
+const endColumn = {
+  title: "End",
+  optional: true,
+  cell: (row) => html`<span class="nowrap">${format.time(row.end)}</span>`,
+};
 const valueColumn = { title: "Value", grow: true, cell: (row) => html`<${Preview} field=${valueOf(row)} />` };
 const timeColumn = {
   title: "Timestamp",
@@ -46,7 +51,8 @@ function keyColumn({ app, table }) {
   return {
     title: "Key",
     cell: (row) =>
-      html`<div class="key"><${Link} to=${["tables", app, table]} query=${query(row)}><${Preview} field=${keyOf(row)} /><//></div>`,
+      html`<div class="key"><${Link} to=${["tables", app, table]} query=${query(row)}>
+        <${Preview} field=${keyOf(row)} /><//></div>`,
   };
 }
 
@@ -74,9 +80,12 @@ function Scan({ source, query }) {
       valueColumn,
       hasWindows ? closedColumn : timeColumn,
     ];
-    const empty = html`<${Empty} icon=${query.prefix ? "search" : "table-2"} title=${query.prefix ? "No key begins with that" : "This table is empty"} />`;
+    const empty = query.prefix
+      ? html`<${Empty} icon="search" title="No key begins with that" />`
+      : html`<${Empty} icon="table-2" title="This table is empty" />`;
     return html`${warningsOf(answer)}
-      <${Table} columns=${columns} rows=${answer.entries} rowKey=${rowKey} detail=${detail} empty=${empty} isStale=${rows.isStale} />
+      <${Table} columns=${columns} rows=${answer.entries} rowKey=${rowKey} detail=${detail}
+        empty=${empty} isStale=${rows.isStale} />
       ${
         (after || answer.next) &&
         html`<footer class="card-foot">
@@ -109,9 +118,14 @@ function Windows({ answer, query }) {
   const field = fields.includes(query.field) ? query.field : fields[0];
   const choice =
     fields.length > 1 &&
-    html`<${Select} aria-label="Field" options=${fields.map((name) => [name, name])} value=${field} onChange=${(name) => setQuery({ field: name })} />`;
+    html`<${Select} aria-label="Field" options=${fields.map((name) => [name, name])} value=${field}
+      onChange=${(name) => setQuery({ field: name })} />`;
   const note = windows.length > ROWS_SHOWN && `the last ${ROWS_SHOWN} of ${format.count(windows.length)}`;
-  return html`${answer.next && html`<${Notice} tone="warn">These are the oldest ${format.count(windows.length)} windows. Choose a shorter time to see later ones.<//>`}
+  return html`${
+    answer.next &&
+    html`<${Notice} tone="warn">
+    These are the oldest ${format.count(windows.length)} windows. Choose a shorter time to see later ones.<//>`
+  }
     ${
       field != null &&
       html`<${Card} title="By window" actions=${choice}>
@@ -121,7 +135,7 @@ function Windows({ answer, query }) {
     }
     <${Card} title="Windows" note=${note}>
       <${Table} rows=${windows.slice(-ROWS_SHOWN).reverse()} rowKey=${rowKey} detail=${detail}
-        columns=${[windowColumn, { title: "End", optional: true, cell: (row) => html`<span class="nowrap">${format.time(row.end)}</span>` }, valueColumn, closedColumn]}
+        columns=${[windowColumn, endColumn, valueColumn, closedColumn]}
         empty=${html`<${Empty} icon="search" title="This key has no windows" />`} />
     <//>`;
 }
@@ -139,19 +153,24 @@ function LookUp({ source, query, hasWindows }) {
       answer.windows
         ? html`<${Windows} answer=${answer} query=${query} />`
         : html`<${Value} title="Value" field=${valueOf(answer)} />
-          <p class="muted">Timestamp ${format.time(answer.timestamp, { exact: true })} · partition ${answer.partition}</p>`
+          <p class="muted">
+            Timestamp ${format.time(answer.timestamp, { exact: true })} · partition ${answer.partition}</p>`
     }`;
   const nothing = (title) => html`<${Card}><${Empty} icon="search" title=${title} /><//>`;
   return html`<div class="row">
       <${Search} name="key" query=${query} label="Key" />
-      ${hasWindows && html`<${Select} aria-label="Time" options=${SPANS} value=${query.since ?? ""} onChange=${(since) => setQuery({ since })} />`}
+      ${
+        hasWindows &&
+        html`<${Select} aria-label="Time" options=${SPANS} value=${query.since ?? ""}
+        onChange=${(since) => setQuery({ since })} />`
+      }
     </div>
     ${
       !hasKey
         ? nothing("Type a key to look it up")
-        : found.error?.code === "NOT_FOUND"
+        : !found.isStale && found.error?.code === "NOT_FOUND"
           ? nothing(format.sentence(found.error.message))
-          : html`<${Loaded} from=${found}>${show}<//>`
+          : html`<${Loaded} from=${found.isStale ? {} : found}>${show}<//>`
     }`;
 }
 
@@ -180,11 +199,7 @@ function Changes({ source, hasWindows }) {
     cell: (row) => (row.value === "null" ? html`<${Badge} tone="bad">deleted<//>` : valueColumn.cell(row)),
   };
   return html`<${Card}>
-    <div class="toolbar">
-      <${Button} icon=${isOn ? "pause" : "play"} onClick=${() => setOn(!isOn)}>${isOn ? "Pause" : "Resume"}<//>
-      <span class="live ${feed.isOpen ? "on" : ""}">${!isOn ? "Paused" : feed.isOpen ? `Following; the last ${ROWS_SHOWN} changes are kept` : "Connecting"}</span>
-    </div>
-    ${feed.error && html`<${Failure} error=${feed.error} />`}
+    <${FeedBar} feed=${feed} isOn=${isOn} setOn=${setOn} note="the last ${ROWS_SHOWN} changes are kept" />
     <${Table} rows=${rows} rowKey=${(row) => row.id} detail=${detail}
       columns=${[keyColumn(source), hasWindows && { ...windowColumn, optional: true }, changed, timeColumn]}
       empty=${html`<${Empty} icon="table-2" title="No changes yet">They appear here as the app commits them.<//>`} />

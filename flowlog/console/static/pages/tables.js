@@ -26,10 +26,17 @@ export function TablesPage({ query }) {
     : html`<${Empty} icon="table-2" title="No tables">The tables of running apps appear here.<//>`;
   const silent = tables.data?.silent ?? [];
   return html`<${Page} title="Tables">
-    ${silent.length > 0 && html`<${Notice}>No worker of these apps answers, so their tables are missing: ${silent.join(", ")}.<//>`}
+    ${
+      silent.length > 0 &&
+      html`<${Notice}>
+      No worker of these apps answers, so their tables are missing: ${silent.join(", ")}.<//>`
+    }
     <${Card}>
       <div class="toolbar"><${Search} query=${query} label="Search tables" /></div>
-      <${Loaded} from=${tables}>${(data) => html`<${Table} columns=${COLUMNS} rows=${data.tables.filter(matches)} empty=${empty} />`}<//>
+      <${Loaded} from=${tables}>${(
+        data,
+      ) => html`<${Table} columns=${COLUMNS} rows=${data.tables.filter(matches)}
+        empty=${empty} />`}<//>
     <//>
   <//>`;
 }

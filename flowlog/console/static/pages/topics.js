@@ -28,7 +28,8 @@ function CreateDialog(props) {
   });
   return html`<${ChangeDialog} title="Create a topic" verb="Create" path="topics/create" body=${body} ...${props}>
     <${Field} label="Name" wide><input name="name" required autocomplete="off" /><//>
-    <${Field} label="Partitions"><input name="partitions" type="number" min="1" placeholder="The broker's default" /><//>
+    <${Field} label="Partitions"><input name="partitions" type="number" min="1"
+      placeholder="The broker's default" /><//>
     <${Field} label="Replicas"><input name="replicas" type="number" min="1" placeholder="The broker's default" /><//>
     <${Field} label="Settings, one on each line" wide>
       <textarea name="settings" rows="3" spellcheck=${false} placeholder="cleanup.policy=compact" />
@@ -84,7 +85,8 @@ export function TopicsPage({ query }) {
     ? html`<${Empty} icon="search" title="No topic matches" />`
     : html`<${Empty} icon="layers" title="No topics yet" command="flowlog topics create orders" />`;
   const create = (close) => html`<${CreateDialog} onClose=${close} onDone=${topics.reload} />`;
-  return html`<${Page} title="Topics" actions=${html`<${Opens} tone="primary" icon="plus" dialog=${create}>Create topic<//>`}>
+  return html`<${Page} title="Topics" actions=${html`<${Opens} tone="primary" icon="plus"
+    dialog=${create}>Create topic<//>`}>
     <${Card}>
       <div class="toolbar">
         <${Search} query=${query} label="Search topics" />

@@ -39,13 +39,15 @@ function Known({ query }) {
   const loaded = useApi("transactions", { search: query.search, offset: query.offset }, { everyMs: 5000 });
   const empty = query.search
     ? html`<${Empty} icon="search" title="No transactional id matches" />`
-    : html`<${Empty} icon="arrow-left-right" title="No transactions">Workers and other transactional producers appear here.<//>`;
+    : html`<${Empty} icon="arrow-left-right" title="No transactions">
+      Workers and other transactional producers appear here.<//>`;
   return html`<${Card}>
     <div class="toolbar"><${Search} query=${query} label="Search transactional ids" /></div>
     <${Loaded} from=${loaded}>
       ${(
         page,
-      ) => html`<${Table} columns=${COLUMNS} rows=${page.transactions} rowKey=${(one) => one.transactional_id} detail=${detail} empty=${empty} />
+      ) => html`<${Table} columns=${COLUMNS} rows=${page.transactions} rowKey=${(one) => one.transactional_id}
+        detail=${detail} empty=${empty} />
         <${Pager} page=${page} noun="transactional id" />`}
     <//>
   <//>`;
@@ -75,11 +77,13 @@ function Hanging({ query }) {
   <//>`;
   return html`<${Card}>
     <div class="toolbar">
-      <${Select} aria-label="Idle time" options=${IDLE_TIMES} value=${query.idle ?? ""} onChange=${(idle) => setQuery({ idle })} />
+      <${Select} aria-label="Idle time" options=${IDLE_TIMES} value=${query.idle ?? ""}
+        onChange=${(idle) => setQuery({ idle })} />
       <${Button} icon="refresh-cw" label="Search again" onClick=${loaded.reload} />
     </div>
     <${Loaded} from=${loaded}>
-      ${(data) => html`<${Table} columns=${columns} rows=${data.hanging} empty=${empty} rowKey=${(one) => `${one.topic}-${one.partition}@${one.start_offset}`} />`}
+      ${(data) => html`<${Table} columns=${columns} rows=${data.hanging}
+        empty=${empty} rowKey=${(one) => `${one.topic}-${one.partition}@${one.start_offset}`} />`}
     <//>
   <//>`;
 }

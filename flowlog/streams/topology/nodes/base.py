@@ -88,7 +88,8 @@ class Node:
     @property
     def is_by(self) -> bool:
         """Whether it is the `by=` of the next step, whose name it has."""
-        return self.changes_key and any(child.name == self.name for child in self.children)
+        named = (child for child in self.children if child.name == self.name)
+        return self.changes_key and any(child.kind != "sink" for child in named)
 
     @property
     def carries_rows(self) -> bool:

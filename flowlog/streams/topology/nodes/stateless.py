@@ -119,3 +119,5 @@ class SinkNode(Node):
     """Writes a topic."""
 
     topic: Topic[Any, Any]
+
+    kind = "sink"
