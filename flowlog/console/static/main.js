@@ -69,15 +69,13 @@ function Help({ onClose }) {
     ...SECTIONS.map((one) => [one.title, "g", one.key]),
     ["This list", "?"],
   ];
+  const row = ([text, ...keys]) => html`<div>
+    <dt>${text}</dt>
+    <dd>${keys.map((key) => html`<kbd>${key}</kbd>`)}</dd>
+  </div>`;
   return html`<${Dialog} title="Keyboard shortcuts" onClose=${onClose}>
     <dl class="dialog-body shortcuts">
-      ${rows.map(
-        ([text, ...keys]) =>
-          html`<div><dt>${text}</dt><dd>${keys.map(
-            (key) => html`<kbd>
-        ${key}</kbd>`,
-          )}</dd></div>`,
-      )}
+      ${rows.map(row)}
     </dl>
   <//>`;
 }
@@ -89,15 +87,11 @@ function Connection({ status: { data, error } }) {
       : data?.is_connected
         ? ["good", "Connected"]
         : ["plain", "Connecting"];
+  const lock = html`<span class="read-only"><${Icon} name="lock" />read-only</span>`;
   return html`<div class="connection" title=${data?.failure?.error ?? data?.bootstrap}>
     <span class="dot ${tone}" />
     <div>
-      <b>${text}${
-        data &&
-        !data.allows_changes &&
-        html`<span class="read-only">
-        <${Icon} name="lock" />read-only</span>`
-      }</b>
+      <b>${text}${data?.allows_changes === false && lock}</b>
       <code>${data?.bootstrap}</code>
     </div>
   </div>`;
@@ -109,8 +103,9 @@ async function logOut() {
 }
 
 function NotFound() {
-  return html`<${Page} title="Not found"><div class="card">
-    <${Empty} icon="search" title="There is no such page" /></div><//>`;
+  return html`<${Page} title="Not found">
+    <div class="card"><${Empty} icon="search" title="There is no such page" /></div>
+  <//>`;
 }
 
 function Content({ page, names, query }) {

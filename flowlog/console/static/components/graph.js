@@ -140,8 +140,7 @@ export function Topology({ activity, flows }) {
           })}
         </svg>
         ${graph.topics.map(
-          (one) => html`<${Topic} topic=${one} flow=${flowOf.get(one.name)}
-          style=${place(one.id)} />`,
+          (one) => html`<${Topic} topic=${one} flow=${flowOf.get(one.name)} style=${place(one.id)} />`,
         )}
         ${graph.steps.map(
           (

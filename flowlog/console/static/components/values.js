@@ -54,14 +54,11 @@ export function Value({ title, field, missing = "null" }) {
     if (view === "JSON") return highlighted(text, true);
     return view === "Hex" ? hexDump(bytesOf(field)) : text;
   }, [view, text, field?.base64]);
+  const size = field?.size_bytes != null && format.bytes(field.size_bytes);
   const decoded = field?.format && !["text", "binary"].includes(field.format) && ` · ${field.format}`;
   return html`<div class="value">
     <header>
-      <h3>${title} ${
-        field?.size_bytes != null &&
-        html`<span class="note">
-        ${format.bytes(field.size_bytes)}${decoded}</span>`
-      }</h3>
+      <h3>${title} <span class="note">${size}${decoded}</span></h3>
       ${
         field &&
         html`<div class="row">

@@ -89,8 +89,9 @@ function ResetDialog({ group, ...props }) {
     <${Field} label="Topics"><${Select} options=${topics} value=${topic} onChange=${setTopic} /><//>
     ${
       amounts[target] &&
-      html`<${Field} key=${target} label=${amounts[target][0]} wide><input
-      name="amount" required ...${amounts[target][1]} /><//>`
+      html`<${Field} key=${target} label=${amounts[target][0]} wide>
+        <input name="amount" required ...${amounts[target][1]} />
+      <//>`
     }
   <//>`;
 }

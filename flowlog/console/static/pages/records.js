@@ -155,8 +155,7 @@ export function Records({ topic, query, turn }) {
     ${
       from === "live"
         ? html`<${Tail} key=${key} filter=${filter} />`
-        : html`<${Found} key=${key} filter=${filter}
-      start=${start} turn=${turn} />`
+        : html`<${Found} key=${key} filter=${filter} start=${start} turn=${turn} />`
     }
   <//>`;
 }

@@ -57,12 +57,8 @@ function Partitions({ topic: { history, partitions } }) {
 
 function Readers({ groups }) {
   const empty = html`<${Empty} icon="users" title="No group has committed an offset here" />`;
-  return html`<${Card}>${
-    groups
-      ? html`<${Table} columns=${GROUP_COLUMNS} rows=${groups}
-    empty=${empty} />`
-      : html`<${Loading} />`
-  }<//>`;
+  if (!groups) return html`<${Loading} />`;
+  return html`<${Card}><${Table} columns=${GROUP_COLUMNS} rows=${groups} empty=${empty} /><//>`;
 }
 
 function TopicSettings({ name, query }) {
@@ -84,8 +80,8 @@ export function TopicPage({ names: [name], query }) {
     path="topics/delete" body=${() => ({ name })} onDone=${() => navigate(["topics"])} onClose=${close} />`;
   const actions =
     loaded.data &&
-    html`<${Opens} icon="trash-2" dialog=${remove}>Delete<//><${Opens} tone="primary" icon="send"
-      dialog=${produce}>Produce<//>`;
+    html`<${Opens} icon="trash-2" dialog=${remove}>Delete<//>
+      <${Opens} tone="primary" icon="send" dialog=${produce}>Produce<//>`;
   const show = (topic) => html`<${Stats} items=${[
     ["Written", format.rate(topic.rate)],
     ["Records, at most", format.count(sum(topic.partitions.map(recordsIn)))],

@@ -30,7 +30,8 @@ function detail(one) {
       html`<${Link} to=${["topics", topic]} query=${{ partition, uncommitted: true }}>${topic}-${partition}<//>`,
   );
   return html`<div class="stack">
-    <p>Broker ${one.coordinator} coordinates it.${one.timeout_ms && ` A transaction is aborted after ${format.duration(one.timeout_ms / 1000)}.`}</p>
+    <p>Broker ${one.coordinator} coordinates it.
+      ${one.timeout_ms && ` A transaction is aborted after ${format.duration(one.timeout_ms / 1000)}.`}</p>
     ${links.length > 0 && html`<div class="row">${links}</div>`}
   </div>`;
 }
