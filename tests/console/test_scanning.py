@@ -1,5 +1,7 @@
 """Pages of a scan, over logs with gaps and timestamps in any order."""
 
+from random import Random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,11 +12,16 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.console.scanning import Scan
 
 END = 60
-logs = st.lists(
-    st.dictionaries(st.integers(0, END + 5), st.tuples(st.integers(0, 50), st.booleans())),
-    min_size=1,
-    max_size=3,
-)
+
+
+def random_log(rng):
+    """Full or nearly empty, with few matches or all."""
+    kept, matching = rng.choice([0.05, 0.5, 1]), rng.choice([0.05, 0.5, 1])
+    offsets = [offset for offset in range(END + 5) if rng.random() < kept]
+    return {offset: (rng.randrange(50), rng.random() < matching) for offset in offsets}
+
+
+logs = st.lists(st.integers().map(Random).map(random_log), min_size=1, max_size=3)
 """For each partition, by offset: the record's timestamp, and whether it matches."""
 
 

@@ -25,7 +25,10 @@ function NoReport({ app }) {
 
 function Busiest({ activity }) {
   const step = activity.steps.find((one) => one.name === activity.busiest_step);
-  if (!step) return null;
+  if (!activity.steps.some((one) => one.busy_share != null)) {
+    return html`<${Notice} tone="plain" icon="flame">Measuring the steps…<//>`;
+  }
+  if (!step) return html`<${Notice} tone="plain" icon="flame">No step takes much of the time.<//>`;
   const each = step.record_s && `, and ${format.duration(step.record_s)} for each record`;
   return html`<${Notice} tone=${step.busy_share >= 0.5 ? "warn" : "info"} icon="flame">
     The busiest step is <strong class="busiest-step">${step.name}</strong>.
@@ -37,6 +40,7 @@ function Steps({ app }) {
   const { activity } = app;
   if (activity.graph.topics.length === 0) return html`<${NoReport} app=${app} />`;
   const kinds = new Map(activity.graph.steps.map((step) => [step.name, step.kind]));
+  const rows = activity.steps.toSorted((one, other) => kinds.has(other.name) - kinds.has(one.name));
   const leftOut = (step) => Object.entries(step.outcomes).filter(([name]) => name !== "processed");
   const columns = [
     { title: "Step", grow: true, cell: (step) => html`<b>${step.name}</b>` },
@@ -76,7 +80,7 @@ function Steps({ app }) {
   ];
   return html`<${Busiest} activity=${activity} />
     <${Card}><${Topology} activity=${activity} flows=${app.topic_flows} /><//>
-    <${Card} title="Steps"><${Table} columns=${columns} rows=${activity.steps} /><//>`;
+    <${Card} title="Steps"><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
 function progressOf(task) {
