@@ -172,19 +172,6 @@ def writing_error(error: KafkaError, topic: str) -> ClientError:
     return denial(name, action, needs) or client_error(error, action)
 
 
-def fatal_error(raised: BaseException) -> KafkaError:
-    """The error that ended a producer. Callbacks that ran after it wrap it in `SystemError`s."""
-    from confluent_kafka import KafkaException
-
-    cause: BaseException | None = raised
-    while cause is not None and not isinstance(cause, KafkaException):
-        cause = cause.__cause__ or cause.__context__
-    if cause is None:
-        raise raised
-    error: KafkaError = cause.args[0]
-    return error
-
-
 def client_error(
     error: KafkaError, action: str, *, hint: str = "", needs: Sequence[Permission] = ()
 ) -> ClientError:

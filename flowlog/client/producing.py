@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import ClientError, fatal_error, writing_error
+from .errors import ClientError, writing_error
 from .records import OutgoingRecord
-from .settings import new_client
+from .settings import librdkafka_log, new_client
 
 _QUEUE_POLL_S: Final = 0.1
 _CONNECT_S: Final = 0.5
@@ -26,6 +26,33 @@ class Delivery:
     partition: int
     offset: int
     error: ClientError | None = None
+
+
+class ProducerLog:
+    """A producer's `logger`, which remembers why the producer has failed for good.
+
+    confluent-kafka raises that error inside `poll`, where later callbacks turn it into a
+    `SystemError`, or lose it.
+    """
+
+    def __init__(self) -> None:
+        self._reason = ""
+
+    def log(self, level: int, form: str, facility: str, name: str, text: str) -> None:
+        if facility == "FATAL":
+            self._reason = text.partition("]: ")[2]
+        else:
+            librdkafka_log.log(level, form, facility, name, text)
+
+    def error(self, raised: Exception, topic: str) -> Exception:
+        """What to raise in place of an exception from the producer."""
+        from confluent_kafka import KafkaError
+
+        if not self._reason:
+            return raised
+        is_denial = "authorization failed" in self._reason
+        code = KafkaError.TOPIC_AUTHORIZATION_FAILED if is_denial else KafkaError._FATAL
+        return writing_error(KafkaError(code, self._reason), topic)
 
 
 class RecordWriter:
@@ -48,7 +75,8 @@ class RecordWriter:
         self._topic = topic
         self._timeout_s = _ATTEMPTS * cluster.timeout_s + 2  # The delivery timeout comes first.
         self._on_delivery = on_delivery
-        self._producer = _producer(cluster)
+        self._log = ProducerLog()
+        self._producer = _producer(cluster, self._log)
         _connect(self._producer, topic)
 
     def __enter__(self) -> RecordWriter:
@@ -97,7 +125,7 @@ class RecordWriter:
         try:
             return call(timeout_s)
         except (KafkaException, SystemError) as error:
-            raise writing_error(fatal_error(error), self._topic) from None
+            raise self._log.error(error, self._topic) from None
 
     def _delivered(self, error: Any, message: Any) -> None:
         if error is not None:
@@ -142,12 +170,13 @@ def _placement(record: OutgoingRecord) -> dict[str, int]:
     return placement
 
 
-def _producer(cluster: Cluster) -> Any:
+def _producer(cluster: Cluster, log: ProducerLog) -> Any:
     from confluent_kafka import Producer
 
     timeout_ms = min(max(1000, int(cluster.timeout_s * 1000)), 300_000)  # librdkafka's maximum
     settings = cluster.settings.librdkafka(
         {
+            "logger": log,
             "enable.idempotence": True,
             "linger.ms": 5,
             # Keys go where Java clients and flowlog's own workers put them.

@@ -71,7 +71,7 @@ PROTOCOLS = {
 
 @dataclass
 class Secured:
-    """One node with a listener of each protocol. `admin` may do anything, and `ada` nothing."""
+    """One node with a listener of each protocol. `admin` may do anything, and `ada` and `bob` nothing."""
 
     folder: Path
     ports: dict[str, int]
@@ -173,7 +173,7 @@ def broker(request, tmp_path_factory):
     }
     with secured.started(settings):
         client = secured.cluster.admin
-        for user, kind in [("ada", "512"), ("admin", "256"), ("admin", "512")]:
+        for user, kind in [("ada", "512"), ("bob", "512"), ("admin", "256"), ("admin", "512")]:
             info = admin.ScramCredentialInfo(admin.ScramMechanism[f"SCRAM_SHA_{kind}"], 4096)
             change = admin.UserScramCredentialUpsertion(user, info, PASSWORD.encode())
             client.alter_user_scram_credentials([change])[user].result()
@@ -278,6 +278,17 @@ def allow(broker, flowlog, command):
 
 
 @pytest.mark.parametrize(
+    "line", ["produce seen", "bench produce --topic seen --num-records 9 --record-size 9"]
+)
+def test_a_user_who_may_write_nowhere_is_told_what_is_missing(broker, flowlog, line):
+    """It gets no producer id, which ends the producer before it sends anything."""
+    flowlog("topics create seen --if-not-exists")
+    allow(broker, flowlog, "acl add --user bob --operation Describe --topic seen")
+    said = flowlog(f"{line} -X sasl.username=bob", stdin="a\n" * 9, code=1)
+    assert "try: flowlog acl add --user bob --operation Write --topic seen" in said
+
+
+@pytest.mark.parametrize(
     ("line", "denied"),
     [
         ("topics create fresh", ["Create on topic 'fresh'"]),
@@ -291,6 +302,7 @@ def allow(broker, flowlog, command):
     ],
 )
 def test_a_denial_names_the_command_that_allows_it(broker, flowlog, run, line, denied):
+    flowlog("produce hidden", stdin="first\n")
     said = ""
     for _ in range(5):
         code, _out, err = run(*shlex.split(f"{line} --profile ada"), stdin="a\n")

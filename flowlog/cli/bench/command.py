@@ -159,16 +159,17 @@ def produce_command(
     chosen.properties.extend(props)
     payloads = _payloads(record_size, payload_file, payload_delimiter, monotonic=payload_monotonic)
     cluster = _cluster_with(chosen, topic, partitions)
-    load = ProduceLoad(
-        cluster,
-        topic,
-        num_records=num_records,
-        warmup_records=warmup_records,
-        throughput=throughput,
-        report=chosen.note,
-        reporting_interval_s=reporting_interval / 1000,
-    )
-    with writing_to(topic):
+    with writing_to(topic) as log:
+        load = ProduceLoad(
+            cluster,
+            topic,
+            log,
+            num_records=num_records,
+            warmup_records=warmup_records,
+            throughput=throughput,
+            report=chosen.note,
+            reporting_interval_s=reporting_interval / 1000,
+        )
         result = load.run(payloads)
     show_result(chosen, PRODUCE, result)
     if load.failed_count:
@@ -277,10 +278,11 @@ def latency_command(
     chosen = options.current()
     chosen.properties.extend(props)
     cluster = _cluster_with(chosen, topic, partitions)
-    with writing_to(topic):
+    with writing_to(topic) as log:
         result = latency_load(
             cluster,
             topic,
+            log,
             num_records=num_records,
             warmup_records=warmup_records,
             record_size=record_size,

@@ -14,8 +14,9 @@ from itertools import count, cycle, islice
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError, fatal_error, reading_error, writing_error
+from flowlog.client.errors import ClientError, reading_error, writing_error
 from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.producing import ProducerLog
 from flowlog.client.settings import new_client
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.text_files import EncodingError, read_bytes, read_text
@@ -27,14 +28,15 @@ Report = Callable[[str], None]
 
 
 @contextmanager
-def writing_to(topic: str) -> Iterator[None]:
-    """Raises `ClientError` if a producer fails for good within the block."""
+def writing_to(topic: str) -> Iterator[ProducerLog]:
+    """The logger for a producer. Raises `ClientError` if that fails for good within the block."""
     from confluent_kafka import KafkaException
 
+    log = ProducerLog()
     try:
-        yield
+        yield log
     except (KafkaException, SystemError) as error:
-        raise writing_error(fatal_error(error), topic) from None
+        raise log.error(error, topic) from None
 
 
 def bench_producer(cluster: Cluster, on_delivery: Callable[[Any, Any], None], **own: Any) -> Any:
@@ -124,6 +126,7 @@ class ProduceLoad:
         self,
         cluster: Cluster,
         topic: str,
+        log: ProducerLog,
         *,
         num_records: int,
         warmup_records: int,
@@ -139,7 +142,7 @@ class ProduceLoad:
         self._report = report
         self._interval_s = reporting_interval_s
         self._timeout_s = cluster.timeout_s
-        self._producer = bench_producer(cluster, self._delivered)
+        self._producer = bench_producer(cluster, self._delivered, logger=log)
         self._answered = 0
         self._size_bytes = 0
         self.failed_count = 0
@@ -306,6 +309,7 @@ _NO_LEADER_YET: Final = frozenset({"NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAIL
 def latency_load(
     cluster: Cluster,
     topic: str,
+    log: ProducerLog,
     *,
     num_records: int,
     warmup_records: int,
@@ -326,7 +330,7 @@ def latency_load(
             failures.append(writing_error(error, topic))
 
     own = {} if "acks" in cluster.settings.properties else {"acks": acks}
-    producer = bench_producer(cluster, delivered, **{"linger.ms": 0, **own})
+    producer = bench_producer(cluster, delivered, logger=log, **{"linger.ms": 0, **own})
     consumer = bench_consumer(cluster, group=None, from_latest=True)
     latencies = Latencies(num_records)
     mark = secrets.token_hex(2)
