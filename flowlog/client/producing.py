@@ -36,23 +36,22 @@ class ProducerLog:
     """
 
     def __init__(self) -> None:
-        self._reason = ""
+        self.fatal: Any = None
+        """That error, once a poll has passed it."""
 
     def log(self, level: int, form: str, facility: str, name: str, text: str) -> None:
-        if facility == "FATAL":
-            self._reason = text.partition("]: ")[2]
-        else:
+        if facility != "FATAL":
             librdkafka_log.log(level, form, facility, name, text)
+            return
+        from confluent_kafka import KafkaError
+
+        is_denial = "authorization failed" in text
+        code = KafkaError.TOPIC_AUTHORIZATION_FAILED if is_denial else KafkaError._FATAL
+        self.fatal = KafkaError(code, text.partition("]: ")[2])
 
     def error(self, raised: Exception, topic: str) -> Exception:
         """What to raise in place of an exception from the producer."""
-        from confluent_kafka import KafkaError
-
-        if not self._reason:
-            return raised
-        is_denial = "authorization failed" in self._reason
-        code = KafkaError.TOPIC_AUTHORIZATION_FAILED if is_denial else KafkaError._FATAL
-        return writing_error(KafkaError(code, self._reason), topic)
+        return raised if self.fatal is None else writing_error(self.fatal, topic)
 
 
 class RecordWriter:

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
+from flowlog.client.producing import ProducerLog
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
 
@@ -58,6 +59,7 @@ class Writer:
         self._unanswered = 0
         self._fatal: Any = None
         """The error after which the producer must be replaced."""
+        self._log = ProducerLog()
         self._is_closing = False
         self._wake = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flowlog-send", daemon=True)
@@ -80,7 +82,9 @@ class Writer:
     def _new_producer(self) -> Any:
         from confluent_kafka import KafkaException, Producer
 
-        producer = new_client(Producer, self._settings.librdkafka(_SETTINGS) | _ESSENTIALS)
+        self._log = ProducerLog()
+        config = self._settings.librdkafka({**_SETTINGS, "logger": self._log})
+        producer = new_client(Producer, config | _ESSENTIALS)
         with suppress(KafkaException):  # Otherwise the first record waits for the producer's id.
             for topic in 2 * [*self._topics[:1]]:
                 producer.list_topics(topic, timeout=CONNECT_S)
@@ -108,6 +112,10 @@ class Writer:
             call(timeout_s)
         except KafkaException as error:
             self._fatal = error.args[0]
+        except SystemError:
+            if self._log.fatal is None:
+                raise
+            self._fatal = self._log.fatal
 
     def _produce(self, topic: str, record: OutgoingRecord, future: Future[Sent]) -> None:
         from confluent_kafka import KafkaException
@@ -125,6 +133,8 @@ class Writer:
                 headers=list(record.headers) or None,
             )
         except KafkaException as error:
+            if error.args[0].name() == "_FATAL" and self._fatal is None:
+                self._serve(self._producer.poll, CONNECT_S)  # Only a poll gives the reason.
             future.set_exception(self._error_of(error.args[0], topic))
         except BufferError:
             future.set_exception(
@@ -150,7 +160,7 @@ class Writer:
 
     def _error_of(self, error: Any, topic: str) -> ClientError:
         if error.fatal() or error.name() in ("_FATAL", "_PURGE_QUEUE", "_PURGE_INFLIGHT"):
-            error = self._fatal = self._fatal or error
+            error = self._fatal = self._log.fatal or self._fatal or error
         failure = writing_error(error, topic)
         if failure.code != TIMED_OUT:
             return failure
