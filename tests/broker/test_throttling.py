@@ -182,7 +182,13 @@ async def test_parked_fetches_share_the_quota(world, server, admin, alice):
 
 async def test_a_throttled_share_fetch_acquires_nothing(server, admin, alice):
     await set_quota(admin, consumer_byte_rate=100)
-    member = {"group_id": "g", "member_id": "m", "max_records": 9, "batch_size": 9, "max_bytes": 10**6}
+    member = {
+        "group_id": "g",
+        "member_id": "m",
+        "max_records": 9,
+        "batch_size": 9,
+        "max_bytes": 10**6,
+    }
     topics = [{"topic_id": admin.ids["orders"], "partitions": [{}]}]
     joining = {"group_id": "g", "member_id": "m", "subscribed_topic_names": ["orders"]}
     await alice.ask("find_coordinator", coordinator_keys=["g"])
@@ -209,7 +215,14 @@ async def test_a_throttled_share_fetch_acquires_nothing(server, admin, alice):
         ("api_versions", 2, {}),
         ("produce", 9, produce(1)),
         ("create_topics", 7, new_topic("new", 1)),
-        ("metadata", 12, {"topics": [{"name": f"{n:0200}"} for n in range(400)], "allow_auto_topic_creation": False}),
+        (
+            "metadata",
+            12,
+            {
+                "topics": [{"name": f"{n:0200}"} for n in range(400)],
+                "allow_auto_topic_creation": False,
+            },
+        ),
     ],
     ids=["plain", "small produce", "waiting", "long"],
 )
@@ -228,13 +241,19 @@ async def test_a_fetch_over_its_request_time_is_empty(admin, alice):
 
 MUTATIONS = {
     "create_topics": (6, new_topic("new", 1), "topics"),
-    "create_partitions": (3, {"topics": [{"name": "orders", "count": 2, "assignments": None}]}, "results"),
+    "create_partitions": (
+        3,
+        {"topics": [{"name": "orders", "count": 2, "assignments": None}]},
+        "results",
+    ),
     "delete_topics": (5, {"topic_names": ["orders"]}, "responses"),
 }
 
 
 @pytest.mark.parametrize("api", MUTATIONS)
-async def test_a_mutation_in_debt_is_refused_or_in_old_versions_delayed(world, server, admin, alice, api):
+async def test_a_mutation_in_debt_is_refused_or_in_old_versions_delayed(
+    world, server, admin, alice, api
+):
     await set_quota(admin, controller_mutation_rate=1)
     await alice.ask("create_topics", **new_topic("first", 99), validate_only=True)
     assert (await alice.ask("create_topics", **new_topic("first", 13))).throttle_time_ms == 0
@@ -276,7 +295,14 @@ async def test_in_a_cluster_forwarded_requests_count_and_brokers_do_not(world, t
     ]
     admin = await world.connect(controller)
     await admin.grant(allow("alice", Operation.CREATE, Resource.CLUSTER, CLUSTER_NAME))
-    topics = [{"name": "orders", "num_partitions": -1, "replication_factor": -1, "assignments": [{"broker_ids": [1, 2]}]}]
+    topics = [
+        {
+            "name": "orders",
+            "num_partitions": -1,
+            "replication_factor": -1,
+            "assignments": [{"broker_ids": [1, 2]}],
+        }
+    ]
     await admin.ask("create_topics", topics=topics, timeout_ms=30_000)
     await set_quota(admin, name=None, consumer_byte_rate=1, controller_mutation_rate=0.001)
     await until(lambda: other.services.metadata.quotas)
@@ -292,7 +318,10 @@ async def test_in_a_cluster_forwarded_requests_count_and_brokers_do_not(world, t
     assert not fetched_bytes(await alice.ask("fetch", 12, **fetch(replica_id=2)))
     for is_throttled in False, True:
         response = await ask_as(alice, b"broker-2-fetcher-0", "fetch", 12, fetch())
-        assert (bool(fetched_bytes(response)), response.throttle_time_ms > 0) == (not is_throttled, is_throttled)
+        assert (bool(fetched_bytes(response)), response.throttle_time_ms > 0) == (
+            not is_throttled,
+            is_throttled,
+        )
 
     alice = await world.connect(other, "alice")
     assert (await alice.ask("create_topics", **new_topic("a", 1))).topics[0].error_code == OK

@@ -45,7 +45,7 @@ sizes, which are each broker's own, and the wording of messages.
 OTHERS: Final = """
 ## Same responses, less functionality
 
-- Quotas are kept and shown; they are not enforced.
+- A fetch gets the batch that exceeds its [quota](operating/quotas.md#differences-from-apache-kafka); the next one is throttled.
 - Subscriptions to clients' metrics are kept and shown; clients are not asked for metrics.
 - Levels of loggers are those of Python's loggers, named by module.
 """

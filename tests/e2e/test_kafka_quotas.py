@@ -30,9 +30,9 @@ async def throttles(bootstrap):
         await set_quota(admin, "client-id", "app", controller_mutation_rate=0.001, **limits)
         await set_quota(admin, "client-id", "slow", request_percentage=1e-9)
         with anyio.fail_after(60):
-            while not (await ask(b"slow", "metadata", 12, {"topics": []})).throttle_time_ms:
+            while not (await ask(b"slow", "metadata", 12, {"topics": []})).throttle_time_ms:  # noqa: ASYNC110 - no event tells of it
                 await anyio.sleep(0.05)
-            while (await admin.ask("fetch", 12, **fetch())).responses[0].partitions[0].error_code:
+            while (await admin.ask("fetch", 12, **fetch())).responses[0].partitions[0].error_code:  # noqa: ASYNC110 - no event tells of it
                 await anyio.sleep(0.05)
     found = {"request time": await ask(b"slow", "metadata", 12, {"topics": []})}
     found["produce"] = await ask(b"app", "produce", 9, produce(100_000))
@@ -64,5 +64,4 @@ def test_apache_kafka_takes_the_commands_and_throttles_alike(tmp_path, run):
         set_list_and_remove(run, node.bootstrap)
     with fl.Broker() as broker:
         found = anyio.run(throttles, broker.bootstrap)
-    open("/tmp/q_cmp.txt", "w").write(f"{expected}\n{found}\n")
     assert found == pytest.approx(expected, rel=0.02)

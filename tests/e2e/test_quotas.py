@@ -20,7 +20,9 @@ COUNT = 300
 
 def test_a_throttled_worker_processes_each_record_once(tmp_path, monkeypatch):
     made = []
-    monkeypatch.setattr(server, "RateLimits", lambda *args: made.append(RateLimits(*args)) or made[-1])
+    monkeypatch.setattr(
+        server, "RateLimits", lambda *args: made.append(RateLimits(*args)) or made[-1]
+    )
     app = fl.App("slowed", partitions=1)
 
     @app.stream(app.topic("lines", value=str))
@@ -42,6 +44,8 @@ def test_a_throttled_worker_processes_each_record_once(tmp_path, monkeypatch):
             for line in lines:
                 producer.produce("lines", line.encode())
         worker.wait_until(lambda: committed() >= COUNT, "all results")
-        results = [message.value().decode() for message in read_committed(broker.bootstrap, "loud-lines")]
+        results = [
+            message.value().decode() for message in read_committed(broker.bootstrap, "loud-lines")
+        ]
         assert results == [line.upper() for line in lines]
     assert made[0].throttled_ms.keys() == rates.keys()

@@ -329,7 +329,11 @@ class TopicAdmin:
         return self._config
 
     async def create(
-        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False, admit: Admit | None = None
+        self,
+        new_topics: Sequence[NewTopic],
+        *,
+        validate_only: bool = False,
+        admit: Admit | None = None,
     ) -> list[CreatedTopic | KafkaError]:
         """Return one outcome per topic, in order."""
         outcomes: list[CreatedTopic | KafkaError] = []

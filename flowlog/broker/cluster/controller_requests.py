@@ -36,7 +36,11 @@ class ClusterTopics(TopicAdmin):
         return for_voters(self._config, len(self._cluster.quorum.addresses))
 
     async def create(
-        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False, admit: Admit | None = None
+        self,
+        new_topics: Sequence[NewTopic],
+        *,
+        validate_only: bool = False,
+        admit: Admit | None = None,
     ) -> list[CreatedTopic | KafkaError]:
         if self._cluster.quorum.is_active:
             return await super().create(new_topics, validate_only=validate_only, admit=admit)

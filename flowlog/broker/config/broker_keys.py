@@ -494,10 +494,30 @@ _OWN = [
         "Idle time after which a connection is closed, and the longest that a fetch waits for "
         "records, in milliseconds.",
     ),
-    ConfigKey("quota.window.num", ConfigType.INT, "11", "Over how many windows a client's rate is measured. An idle client may use the quota of all but one of them at once.", low=1),
-    ConfigKey("quota.window.size.seconds", ConfigType.INT, "1", "The length of one such window.", low=1),
-    ConfigKey("controller.quota.window.num", ConfigType.INT, "11", "How many windows of unused controller_mutation_rate a client may save up.", low=1),
-    ConfigKey("controller.quota.window.size.seconds", ConfigType.INT, "1", "The length of one window for controller_mutation_rate.", low=1),
+    ConfigKey(
+        "quota.window.num",
+        ConfigType.INT,
+        "11",
+        "Over how many windows a client's rate is measured. An idle client may use the quota of all but one of them at once.",
+        low=1,
+    ),
+    ConfigKey(
+        "quota.window.size.seconds", ConfigType.INT, "1", "The length of one such window.", low=1
+    ),
+    ConfigKey(
+        "controller.quota.window.num",
+        ConfigType.INT,
+        "11",
+        "How many windows of unused controller_mutation_rate a client may save up.",
+        low=1,
+    ),
+    ConfigKey(
+        "controller.quota.window.size.seconds",
+        ConfigType.INT,
+        "1",
+        "The length of one window for controller_mutation_rate.",
+        low=1,
+    ),
     ConfigKey(
         "max.connections",
         ConfigType.INT,

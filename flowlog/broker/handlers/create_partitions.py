@@ -25,7 +25,9 @@ THROTTLED_SINCE: Final = 3
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.create_partitions
     names = [topic.name for topic in request.topics]
-    admit = partial(throttling.admit_mutation, context, may_refuse=context.version >= THROTTLED_SINCE)
+    admit = partial(
+        throttling.admit_mutation, context, may_refuse=context.version >= THROTTLED_SINCE
+    )
     rows = {}  # one entry for a name that appears twice
     for topic in request.topics:
         row = m.CreatePartitionsTopicResult(name=topic.name)

@@ -28,8 +28,12 @@ UNKNOWN: Final = -1
 
 async def handle(request: Any, context: RequestContext) -> Any:
     new_topics = [_new_topic(topic, context) for topic in request.topics]
-    admit = partial(throttling.admit_mutation, context, may_refuse=context.version >= THROTTLED_SINCE)
-    outcomes = await context.services.topics.create(new_topics, validate_only=request.validate_only, admit=admit)
+    admit = partial(
+        throttling.admit_mutation, context, may_refuse=context.version >= THROTTLED_SINCE
+    )
+    outcomes = await context.services.topics.create(
+        new_topics, validate_only=request.validate_only, admit=admit
+    )
     settings = cache(partial(_settings, context))  # Topics usually have the same settings.
     rows = {  # one entry for a name that appears twice
         new_topic.name: _refused(new_topic.name, outcome)

@@ -17,12 +17,12 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, METADATA_TOPIC, NewTopic, check_name
 from flowlog.broker.controller.image import NO_LEADER, TopicImage
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.answers import (
     CLUSTER_OPERATIONS,
     NOT_REQUESTED,
     TOPIC_OPERATIONS,
 )
-from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
