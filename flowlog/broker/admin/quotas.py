@@ -35,6 +35,7 @@ _USER_KEYS: Final[Mapping[str, type]] = {
     MUTATIONS: float,
 }
 _IP_KEYS: Final[Mapping[str, type]] = {CONNECTIONS: int}
+QUOTAS: Final = (*_USER_KEYS, *_IP_KEYS)
 _FRACTION: Final = 1e-6
 
 

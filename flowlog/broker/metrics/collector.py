@@ -15,6 +15,7 @@ from uuid import UUID
 
 from anyio import to_thread
 
+from flowlog.broker.admin.quotas import QUOTAS
 from flowlog.broker.controller.records import MetadataRecord, PartitionChangeRecord
 from flowlog.broker.durations import Durations
 from flowlog.broker.replication.partition import Partition
@@ -90,9 +91,8 @@ class Collector:
         found |= {name: [((), value)] for name, value in values.items()}
         found["broker_info"] = [((str(self._services.node_id), self._services.cluster_id), 1)]
         found["elections_total"] = _labelled(self._elections)
-        found["throttled_seconds_total"] = [
-            ((quota,), ms / 1000) for quota, ms in self._services.rate_limits.throttled_ms.items()
-        ]
+        throttled_ms = self._services.rate_limits.throttled_ms
+        found["throttled_seconds_total"] = [((key,), throttled_ms[key] / 1000) for key in QUOTAS]
         found["fsync_duration_seconds"] = [_histogram(self._node.group_commit.durations)]
         found["event_loop_delay_seconds"] = [_histogram(self._delays)]
         found["request_duration_seconds"] = [
