@@ -38,10 +38,12 @@ class BrokerProcess:
         prefix: Sequence[str] = (),
         host: str = LOOPBACK,
         arguments: Sequence[str] = (),
+        config: Path | None = None,
     ) -> None:
         """`module`: what to run in place of `python -m flowlog`, with the same arguments.
 
         `arguments`: extra arguments, such as `--processes 2`.
+        `config`: a settings file, which names the listeners.
         `prefix`: a command that execs the broker, such as `setpriv --reuid 65534`.
         """
         self.data_dir = data_dir
@@ -50,6 +52,7 @@ class BrokerProcess:
         self._prefix = list(prefix)
         self._host = host
         self._more = list(arguments)
+        self._config = config
         self.port = 0
         self.exit_code: int | None = None
         """The last run's exit code; if negative, the signal that killed it."""
@@ -96,7 +99,9 @@ class BrokerProcess:
         assert self._process is None, "it is already running"
         command = [*self._prefix, sys.executable, "-m", self._module, "broker"]
         command += ["--data-dir", str(self.data_dir)]
-        if "," not in self.properties.get("listeners", ""):  # Several have their own ports.
+        if self._config is not None:
+            command += ["--config", str(self._config)]
+        elif "," not in self.properties.get("listeners", ""):  # Several have their own ports.
             command += ["--listen", f"{self._host}:{self.port}"]
         if self._host != LOOPBACK:
             command.append("--insecure")
