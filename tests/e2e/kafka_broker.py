@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
+import ssl
 import subprocess
 import time
 from collections.abc import Mapping
@@ -68,6 +70,9 @@ class KafkaNode(BrokerProcess):
         self.log = data_dir / "kafka.log"
         self.first_voters = ""
         """ID@HOST:PORT:DIRECTORY,... for the nodes that begin a cluster whose voters can change."""
+        self.format_arguments: list[str] = []
+        self.authority = ""
+        """The file with the certificate's authority, if `port` has TLS."""
 
     def start(self) -> None:
         assert not self.is_running, "it runs already"
@@ -77,9 +82,11 @@ class KafkaNode(BrokerProcess):
             self._format(settings)
         with self.log.open("ab") as log:
             command = [self._run_class, "kafka.Kafka", str(settings)]
+            keys_url = self.properties.get("sasl.oauthbearer.jwks.endpoint.url", "")
+            allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys_url}"
             self._process = subprocess.Popen(
                 command,
-                env=QUICK_START,
+                env={**QUICK_START, "KAFKA_OPTS": f"{QUICK_START['KAFKA_OPTS']} {allowed}"},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -110,7 +117,7 @@ class KafkaNode(BrokerProcess):
 
     def _format(self, settings: Path) -> None:
         command = [self._run_class, "kafka.tools.StorageTool", "format"]
-        command += ["-t", CLUSTER_ID, "-c", str(settings)]
+        command += ["-t", CLUSTER_ID, "-c", str(settings), *self.format_arguments]
         if self.first_voters:
             command += ["--initial-controllers", self.first_voters]
         elif "controller.quorum.voters" not in self.properties:
@@ -125,13 +132,21 @@ class KafkaNode(BrokerProcess):
             if self._process.poll() is not None:
                 break
             try:
-                served_versions(self.bootstrap)
+                self._ask()
             except (OSError, ClosedError):
                 time.sleep(0.1)
             else:
                 return
         self.kill()
         raise FlowlogError("Kafka did not start:\n" + "\n".join(self.complaints()[-20:]))
+
+    def _ask(self) -> None:
+        if not self.authority:
+            served_versions(self.bootstrap)
+            return
+        context = ssl.create_default_context(cafile=self.authority)
+        with socket.create_connection(("127.0.0.1", self.port), timeout=5) as plain:
+            context.wrap_socket(plain, server_hostname="127.0.0.1").close()
 
     def _forget(self) -> None:
         assert self._process is not None

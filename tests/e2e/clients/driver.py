@@ -12,14 +12,17 @@ import queue
 import time
 import uuid
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from typing import Any, ClassVar
 
+from flowlog.acls import Acl
 from tests.e2e.clients.bridge import Bridge
 from tests.e2e.clients.model import (
     STATIC_MEMBERS,
     ClientError,
     GroupDescription,
     Incoming,
+    Login,
     Outgoing,
     Partition,
     Sent,
@@ -168,6 +171,19 @@ class DriverClient:
             "txnOpen", transactional_id=transactional_id, timeout_ms=timeout_ms
         )
         return DriverTransactional(self._bridge, number)
+
+    def log_in(self, login: Login) -> None:
+        """Use the login for all later calls. Running members keep theirs."""
+        self._bridge.call("logIn", **asdict(login))
+
+    def create_acl(self, acl: Acl) -> None:
+        self._bridge.call("createAcl", acl=acl)
+
+    def describe_acls(self, principal: str) -> set[Acl]:
+        return set(map(Acl._make, self._bridge.call("describeAcls", principal=principal)))
+
+    def delete_acls(self, principal: str) -> set[Acl]:
+        return set(map(Acl._make, self._bridge.call("deleteAcls", principal=principal)))
 
     def close(self) -> None:
         self._bridge.close()

@@ -75,6 +75,22 @@ class GroupDescription:
     member_count: int
 
 
+@dataclass(frozen=True, slots=True)
+class Login:
+    """TLS with a SASL mechanism, or with the certificate if `mechanism` is empty.
+
+    `ca`, `token` and `certificate` are files; the last one holds the key too.
+    """
+
+    bootstrap: str
+    ca: str
+    mechanism: str
+    user: str
+    password: str
+    token: str
+    certificate: str
+
+
 class Member(Protocol):
     """One running member of a consumer group. Offsets are committed only by `commit`."""
 

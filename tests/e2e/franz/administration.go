@@ -22,8 +22,9 @@ type adminArgs struct {
 }
 
 type administration struct {
-	client *kgo.Client
-	admin  *kadm.Client
+	settings settings
+	client   *kgo.Client
+	admin    *kadm.Client
 }
 
 func newAdministration(s settings) *administration {
@@ -31,7 +32,7 @@ func newAdministration(s settings) *administration {
 	if err != nil {
 		panic(err)
 	}
-	return &administration{client: client, admin: kadm.NewClient(client)}
+	return &administration{settings: s, client: client, admin: kadm.NewClient(client)}
 }
 
 func (a *administration) close() { a.client.Close() }
@@ -54,6 +55,10 @@ func (a *administration) register(operations map[string]operation) {
 	} {
 		operations[name] = with(run)
 	}
+	operations["logIn"] = with(a.logIn)
+	operations["createAcl"] = with(a.createACL)
+	operations["describeAcls"] = with(a.describeACLs)
+	operations["deleteAcls"] = with(a.deleteACLs)
 }
 
 // topics asks the broker: kadm would answer from a cache.

@@ -77,7 +77,7 @@ func with[A any](run func(ctx context.Context, args A) (any, error)) operation {
 }
 
 func main() {
-	settings := settings{bootstrap: os.Args[1]}
+	settings := settings{&target{bootstrap: os.Args[1]}}
 	operations := map[string]operation{}
 	members := newMembers(settings)
 	defer members.close()

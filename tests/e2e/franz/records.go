@@ -8,7 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-type settings struct{ bootstrap string }
+// target is where clients connect, and how they log in.
+type target struct {
+	bootstrap string
+	security  []kgo.Opt
+}
+
+type settings struct{ *target }
 
 // client makes a client with what all of them have, and more.
 func (s settings) client(more ...kgo.Opt) (*kgo.Client, error) {
@@ -19,7 +25,7 @@ func (s settings) client(more ...kgo.Opt) (*kgo.Client, error) {
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }),
 		kgo.FetchMaxWait(100 * time.Millisecond),
 		kgo.UnknownTopicRetries(20),
-	}, more...)...)
+	}, append(more, s.security...)...)...)
 }
 
 type outgoing struct {

@@ -16,11 +16,13 @@ import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 
-/** Topics, offsets, settings and groups through one admin client. */
+/** Topics, offsets, settings, groups and ACLs through one admin client. */
 final class Administration implements AutoCloseable {
-    private final Admin admin;
+    private final Settings settings;
+    private Admin admin;
 
     Administration(Settings settings) {
+        this.settings = settings;
         admin = Admin.create(settings.common());
     }
 
@@ -39,6 +41,23 @@ final class Administration implements AutoCloseable {
         operations.put("describeGroup", this::describeGroup);
         operations.put(
                 "deleteGroup", args -> admin.deleteConsumerGroups(one(args, "group")).all().get());
+        operations.put("logIn", this::logIn);
+        operations.put(
+                "createAcl",
+                args -> admin.createAcls(List.of(Acls.binding(args.get("acl")))).all().get());
+        operations.put(
+                "describeAcls",
+                args -> Acls.rows(admin.describeAcls(Acls.filter(args)).values().get()));
+        operations.put(
+                "deleteAcls",
+                args -> Acls.rows(admin.deleteAcls(List.of(Acls.filter(args))).all().get()));
+    }
+
+    private Object logIn(JsonNode login) {
+        admin.close();
+        settings.logIn(login);
+        admin = Admin.create(settings.common());
+        return null;
     }
 
     private static List<String> one(JsonNode args, String name) {

@@ -11,14 +11,47 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /** What every client is configured with, and how records look as JSON. */
 final class Settings {
-    private final String bootstrap;
+    private static final String MODULES = "org.apache.kafka.common.security.";
+
+    private String bootstrap;
+    private final Map<String, Object> security = new LinkedHashMap<>();
 
     Settings(String bootstrap) {
         this.bootstrap = bootstrap;
     }
 
+    /** For the clients that are made from here on; the fields of `Login` in clients/model.py. */
+    void logIn(JsonNode login) {
+        String mechanism = login.get("mechanism").asText();
+        bootstrap = login.get("bootstrap").asText();
+        security.clear();
+        security.put("security.protocol", mechanism.isEmpty() ? "SSL" : "SASL_SSL");
+        security.put("ssl.truststore.type", "PEM");
+        security.put("ssl.truststore.location", login.get("ca").asText());
+        if (mechanism.isEmpty()) {
+            security.put("ssl.keystore.type", "PEM");
+            security.put("ssl.keystore.location", login.get("certificate").asText());
+            return;
+        }
+        security.put("sasl.mechanism", mechanism);
+        if (mechanism.equals("OAUTHBEARER")) {
+            String url = "file:" + login.get("token").asText();
+            String oauth = MODULES + "oauthbearer.OAuthBearer";
+            System.setProperty("org.apache.kafka.sasl.oauthbearer.allowed.urls", url);
+            security.put("sasl.oauthbearer.token.endpoint.url", url);
+            security.put("sasl.login.callback.handler.class", oauth + "LoginCallbackHandler");
+            security.put("sasl.jaas.config", oauth + "LoginModule required;");
+            return;
+        }
+        String module = mechanism.equals("PLAIN") ? "plain.Plain" : "scram.Scram";
+        security.put(
+                "sasl.jaas.config",
+                "%s%sLoginModule required username=%s password=%s;"
+                        .formatted(MODULES, module, login.get("user"), login.get("password")));
+    }
+
     Map<String, Object> common() {
-        Map<String, Object> settings = new LinkedHashMap<>();
+        Map<String, Object> settings = new LinkedHashMap<>(security);
         settings.put("bootstrap.servers", bootstrap);
         settings.put("reconnect.backoff.ms", 20);
         settings.put("reconnect.backoff.max.ms", 200);

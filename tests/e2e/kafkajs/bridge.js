@@ -6,15 +6,22 @@ const readline = require('readline')
 const { Kafka, Partitioners, logLevel } = require('kafkajs')
 const codecs = require('./codecs')
 const members = require('./members')
+const security = require('./security')
 const transactions = require('./transactions')
 
-const kafka = new Kafka({
-  clientId: 'bridge',
-  brokers: process.argv[2].split(','),
-  logLevel: logLevel.NOTHING,
-  retry: { initialRetryTime: 50, retries: 6 },
-})
-const admin = kafka.admin()
+let kafka, admin
+
+const connect = (bootstrap, more) => {
+  kafka = new Kafka({
+    clientId: 'bridge',
+    brokers: bootstrap.split(','),
+    logLevel: logLevel.NOTHING,
+    retry: { initialRetryTime: 50, retries: 6 },
+    ...more,
+  })
+  admin = kafka.admin()
+  return admin.connect()
+}
 
 const decode = (text) => (text === null ? null : Buffer.from(text, 'base64'))
 const say = (line) => process.stdout.write(JSON.stringify(line) + '\n')
@@ -102,6 +109,13 @@ const configsOf = async ({ topic }) => {
 }
 
 const operations = {
+  logIn: async (login) => {
+    await admin.disconnect()
+    await connect(login.bootstrap, security.settingsOf(login))
+  },
+  createAcl: (args) => security.createAcl(admin, args),
+  describeAcls: (args) => security.describeAcls(admin, args),
+  deleteAcls: (args) => security.deleteAcls(admin, args),
   produce,
   join: (args) => members.join(kafka, args, say),
   commit: (args) => members.commit(args),
@@ -171,7 +185,7 @@ const serve = async (line) => {
 }
 
 const main = async () => {
-  await admin.connect()
+  await connect(process.argv[2])
   const lines = readline.createInterface({ input: process.stdin })
   lines.on('line', serve)
   lines.on('close', async () => {
