@@ -3,6 +3,8 @@
 Each module imports its libraries only when its connector is made, so importing this is quick.
 """
 
+from flowlog.io.iceberg_sink import iceberg as iceberg
+from flowlog.io.parquet_sink import parquet as parquet
 from flowlog.streams.connectors.protocols import BadRow as BadRow
 from flowlog.streams.connectors.protocols import BadRowError as BadRowError
 from flowlog.streams.connectors.protocols import Chunk as Chunk

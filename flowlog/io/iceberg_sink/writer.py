@@ -1,0 +1,114 @@
+"""Commits a batch to an Iceberg table, together with its offset.
+
+Offsets are table properties, which outlive snapshots. A commit cannot require a property's value, but
+it does require the snapshot that it was made from. So every offset moves with a new snapshot.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+import pyarrow as pa
+
+from flowlog.io.arrow import table_of
+from flowlog.io.arrow_options import ColumnOptions
+from flowlog.io.columns import layout_of
+from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
+
+from .catalog import ConflictError, Connection
+from .files import FileChanges, write_files
+from .schemas import arrow_schema, new_schema
+
+_ATTEMPTS: Final = 8
+_FIRST_PAUSE_S: Final = 0.02
+
+
+class IcebergWriter:
+    """Makes a snapshot for each batch."""
+
+    def __init__(
+        self, connection: Connection, name: str, run: SinkRun, options: ColumnOptions
+    ) -> None:
+        """Raises ConnectorError if the table cannot take the rows."""
+        self._connection = connection
+        self._name = name
+        self._run = run
+        self._layout = layout_of(run, key=options.key, timestamp=options.timestamp)
+        self._key_count = self._layout.key_count if run.is_table else 0
+        columns = self._layout.columns
+        for column in columns[: self._key_count]:
+            if column.kind == "float":
+                raise ConnectorError(f"the key {column.name!r} is a float, which Iceberg forbids")
+        schema = new_schema(columns, options.decimals, self._key_count)
+        with connection.mapped_errors():
+            self._arrow_schema(connection.load_or_create(name, schema))
+
+    def stored_offsets(self) -> Mapping[int, int]:
+        with self._connection.mapped_errors():
+            table = self._connection.load(self._name)
+        found = {one: self._offset_in(table, one) for one in self._run.partitions}
+        return {partition: offset for partition, offset in found.items() if offset is not None}
+
+    def write(self, batch: SinkBatch) -> None:
+        rows, keys = self._tuples_of(batch)
+        with self._connection.mapped_errors():
+            table = self._load_for(batch)
+            for attempt in range(_ATTEMPTS):
+                changes = self._write_files(table, rows, keys)
+                try:
+                    self._commit(table, batch, changes)
+                except ConflictError:
+                    time.sleep(random.uniform(0, _FIRST_PAUSE_S * 2**attempt))
+                    table = self._load_for(batch)
+                    for file in changes.added:  # The offset shows that they are not committed.
+                        table.io.delete(file.file_path)
+                else:
+                    return
+            raise ConflictError(f"other writers came first {_ATTEMPTS} times")
+
+    def _tuples_of(self, batch: SinkBatch) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]]]:
+        """The rows to add, and the keys to remove before."""
+        tuples = list(map(self._layout.tuple_of, batch.rows))
+        if not self._run.is_table:
+            return tuples, []
+        last = {
+            one[: self._key_count]: None if row.value is None else one
+            for row, one in zip(batch.rows, tuples, strict=True)
+        }
+        return [one for one in last.values() if one is not None], list(last)
+
+    def _write_files(
+        self, table: Any, rows: list[tuple[Any, ...]], keys: list[tuple[Any, ...]]
+    ) -> FileChanges:
+        columns, schema, count = self._layout.columns, self._arrow_schema(table), self._key_count
+        removed = table_of(columns[:count], pa.schema(list(schema)[:count]), keys) if keys else None
+        return write_files(table, table_of(columns, schema, rows), removed)
+
+    def _commit(self, table: Any, batch: SinkBatch, changes: FileChanges) -> None:
+        with table.transaction() as transaction:
+            update = transaction.update_snapshot()
+            with update.overwrite() if changes.removed else update.merge_append() as snapshot:
+                for file in changes.removed:
+                    snapshot.delete_data_file(file)
+                for file in changes.added:
+                    snapshot.append_data_file(file)
+            transaction.set_properties({self._property(batch.partition): str(batch.next_offset)})
+
+    def _load_for(self, batch: SinkBatch) -> Any:
+        table = self._connection.load(self._name)
+        if self._offset_in(table, batch.partition) != batch.stored_offset:
+            raise ConflictError(f"another worker has written partition {batch.partition}")
+        return table
+
+    def _arrow_schema(self, table: Any) -> Any:
+        return arrow_schema(self._name, table.schema(), self._layout.columns, self._key_count)
+
+    def _offset_in(self, table: Any, partition: int) -> int | None:
+        text = table.properties.get(self._property(partition))
+        return None if text is None else int(text)
+
+    def _property(self, partition: int) -> str:
+        return f"flowlog.offset.{self._run.id}.{partition}"

@@ -1,0 +1,108 @@
+"""How a partition's files appear exactly once, given only "create if absent".
+
+    _flowlog/SINK/PARTITION/FIRST-NEXT-RANDOM.staged    1. the rows, hidden from readers
+    _flowlog/SINK/PARTITION/FIRST.commit                2. created if absent; names the staged file
+    part-SINK-PARTITION-FIRST-NEXT.parquet              3. the staged file, moved
+
+FIRST is the offset that the partition had before, and NEXT the one that it has afterwards. Of the
+workers that go on from FIRST, one creates the commit. Whoever finds the newest commit finishes step 3.
+So the offset does not depend on the Parquet files, and their owner may delete them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import uuid
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+STATE_FOLDER: Final = "_flowlog"
+_KEPT_COMMITS: Final = 3
+"""A listing may miss both a commit that is being added and one that is being deleted."""
+
+
+class Store(Protocol):
+    """A folder or a bucket. Paths are relative to it. A change is durable once its call returns."""
+
+    def create(self, path: str, content: bytes) -> bool:
+        """Create a whole file, unless it exists. Returns whether it did."""
+        ...
+
+    def read(self, path: str) -> bytes | None:
+        """None if the file does not exist."""
+        ...
+
+    def names(self, folder: str, prefix: str = "") -> list[str]:
+        """The files directly in a folder, sorted."""
+        ...
+
+    def move(self, source: str, target: str) -> None:
+        """Does nothing if `source` does not exist."""
+        ...
+
+    def delete(self, path: str) -> None:
+        """Does nothing if the file does not exist."""
+        ...
+
+
+class PartitionCommits:
+    """The commits of one partition of one sink."""
+
+    def __init__(self, store: Store, sink_id: str, partition: int) -> None:
+        sink = hashlib.sha256(sink_id.encode()).hexdigest()[:16]
+        self._store = store
+        self._partition = partition
+        self._folder = f"{STATE_FOLDER}/{sink}/{partition}"
+        self._prefix = f"part-{sink}-{partition}-"
+
+    def recover(self) -> int | None:
+        """Finish the newest commit, and return its next offset. None if nothing was written."""
+        commits = _commits_in(self._store.names(self._folder))
+        if not commits:  # They may have been deleted.
+            files = [one for one in self._store.names("", self._prefix) if one.endswith(".parquet")]
+            return _next_offset_in(files[-1].removeprefix(self._prefix)) if files else None
+        staged = self._store.read(f"{self._folder}/{commits[-1]}")
+        if staged is None:
+            raise self._overtaken()
+        self._publish(staged.decode())
+        return _next_offset_in(staged.decode())
+
+    def commit(self, first: int, next_offset: int, content: bytes | None) -> None:
+        """Move the offset, and add a file unless `content` is None.
+
+        Raises:
+            RuntimeError: another worker has gone on from `first`.
+        """
+        store, folder = self._store, self._folder
+        staged = f"{first:020}-{next_offset:020}-{uuid.uuid4().hex}.staged"
+        commit = f"{first:020}.commit"
+        if content is not None:
+            store.create(f"{folder}/{staged}", content)
+        # A refused file stays: a request that was sent twice is refused by its own commit.
+        if not store.create(f"{folder}/{commit}", staged.encode()):
+            raise self._overtaken()
+        names = store.names(folder)
+        commits = _commits_in(names)
+        if commits[-1:] != [commit]:  # The name was free because old commits are deleted.
+            raise self._overtaken()
+        if content is not None:
+            self._publish(staged)
+        lost = [one for one in names if one.endswith(".staged") and int(one[:20]) <= first]
+        for name in {*commits[:-_KEPT_COMMITS], *lost} - {staged}:
+            store.delete(f"{folder}/{name}")
+
+    def _publish(self, staged: str) -> None:
+        offsets = staged.rpartition("-")[0]
+        self._store.move(f"{self._folder}/{staged}", f"{self._prefix}{offsets}.parquet")
+
+    def _overtaken(self) -> RuntimeError:
+        return RuntimeError(f"another worker has written partition {self._partition}")
+
+
+def _commits_in(names: Sequence[str]) -> list[str]:
+    return [one for one in names if one.endswith(".commit")]
+
+
+def _next_offset_in(name: str) -> int:
+    """Of a name that begins with FIRST-NEXT."""
+    return int(name[21:41])

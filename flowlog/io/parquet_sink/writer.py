@@ -1,0 +1,84 @@
+"""What a Parquet file holds, and the check that all files of a folder have the same columns."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from flowlog.io.arrow import schema_of, table_of
+from flowlog.io.arrow_options import ColumnOptions
+from flowlog.io.columns import Column, layout_of
+from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
+
+from .commits import STATE_FOLDER, PartitionCommits, Store
+
+_COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
+_CHANGE_COLUMNS: Final = Column("_offset", "int", False), Column("_deleted", "bool", False)
+
+
+class ParquetWriter:
+    """Writes a file for each batch."""
+
+    def __init__(self, store: Store, run: SinkRun, options: ColumnOptions) -> None:
+        """Raises ConnectorError if the folder has other columns."""
+        layout = layout_of(run, key=options.key, timestamp=options.timestamp)
+        added = _CHANGE_COLUMNS if run.is_table else ()
+        if taken := {one.name for one in added} & {one.name.casefold() for one in layout.columns}:
+            raise ConnectorError(f"the sink adds a column {min(taken)!r}", hint="rename the field")
+        self._run = run
+        self._tuple_of = layout.tuple_of
+        self._columns = (*layout.columns, *added)
+        self._schema = schema_of(self._columns, options.decimals)
+        self._commits = {one: PartitionCommits(store, run.id, one) for one in run.partitions}
+        _check_columns(store, self._schema)
+
+    def stored_offsets(self) -> Mapping[int, int]:
+        found = {partition: one.recover() for partition, one in self._commits.items()}
+        return {partition: offset for partition, offset in found.items() if offset is not None}
+
+    def write(self, batch: SinkBatch) -> None:
+        content = self._encode(batch) if batch.rows else None
+        self._commits[batch.partition].commit(batch.stored_offset or 0, batch.next_offset, content)
+
+    def _encode(self, batch: SinkBatch) -> bytes:
+        tuple_of = self._tuple_of
+        if self._run.is_table:
+            rows = [(*tuple_of(row), row.offset, row.value is None) for row in batch.rows]
+        else:
+            rows = list(map(tuple_of, batch.rows))
+        file = pa.BufferOutputStream()
+        pq.write_table(table_of(self._columns, self._schema, rows), file, compression="zstd")
+        return bytes(file.getvalue())
+
+
+def _check_columns(store: Store, schema: Any) -> None:
+    """Most readers take the columns of one file for those of all, and drop or cast the rest."""
+    wanted = {field.name: _type_name(field.type) for field in schema}
+    content = store.read(_COLUMNS_FILE)
+    if content is None:
+        store.create(_COLUMNS_FILE, json.dumps(wanted, indent=1).encode())
+        content = store.read(_COLUMNS_FILE) or b"{}"
+    found = json.loads(content)
+    changes = [
+        f"{name!r} is {found.get(name, 'missing')} there, but {wanted.get(name, 'missing')} here"
+        for name in wanted | found
+        if found.get(name) != wanted.get(name)
+    ]
+    if changes:
+        raise ConnectorError(
+            f"the folder has other columns: {'; '.join(changes)}",
+            hint=f"write to another folder. To mix the files, delete {_COLUMNS_FILE} in this one",
+        )
+    if store.create(_COLUMNS_FILE, content):
+        raise ConnectorError(
+            "the server ignores If-None-Match, so records could be written twice",
+            hint="use a version that supports conditional writes",
+        )
+
+
+def _type_name(arrow_type: Any) -> str:
+    return "uuid" if arrow_type == pa.uuid() else str(arrow_type)
