@@ -5,6 +5,8 @@ Each module imports its libraries only when its connector is made, so importing 
 
 from flowlog.io.iceberg_sink import iceberg as iceberg
 from flowlog.io.parquet_sink import parquet as parquet
+from flowlog.io.postgres_source import postgres as postgres
+from flowlog.io.sql_sink import sql as sql
 from flowlog.streams.connectors.protocols import BadRow as BadRow
 from flowlog.streams.connectors.protocols import BadRowError as BadRowError
 from flowlog.streams.connectors.protocols import Chunk as Chunk

@@ -25,7 +25,10 @@ function NoReport({ app }) {
 
 function Busiest({ activity }) {
   const step = activity.steps.find((one) => one.name === activity.busiest_step);
-  if (!step) return null;
+  if (!activity.steps.some((one) => one.busy_share != null)) {
+    return html`<${Notice} tone="plain" icon="flame">Measuring the steps…<//>`;
+  }
+  if (!step) return html`<${Notice} tone="plain" icon="flame">No step takes much of the time.<//>`;
   const each = step.record_s && `, and ${format.duration(step.record_s)} for each record`;
   return html`<${Notice} tone=${step.busy_share >= 0.5 ? "warn" : "info"} icon="flame">
     The busiest step is <strong class="busiest-step">${step.name}</strong>.
@@ -37,6 +40,7 @@ function Steps({ app }) {
   const { activity } = app;
   if (activity.graph.topics.length === 0) return html`<${NoReport} app=${app} />`;
   const kinds = new Map(activity.graph.steps.map((step) => [step.name, step.kind]));
+  const rows = activity.steps.toSorted((one, other) => kinds.has(other.name) - kinds.has(one.name));
   const leftOut = (step) => Object.entries(step.outcomes).filter(([name]) => name !== "processed");
   const columns = [
     { title: "Step", grow: true, cell: (step) => html`<b>${step.name}</b>` },
@@ -76,7 +80,7 @@ function Steps({ app }) {
   ];
   return html`<${Busiest} activity=${activity} />
     <${Card}><${Topology} activity=${activity} flows=${app.topic_flows} /><//>
-    <${Card} title="Steps"><${Table} columns=${columns} rows=${activity.steps} /><//>`;
+    <${Card} title="Steps"><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
 function progressOf(task) {
@@ -85,7 +89,8 @@ function progressOf(task) {
       ? `Waits for ${task.waits_for}`
       : html`<span class="muted">Waits for nothing</span>`;
   const total = task.restored + task.remaining;
-  return html`<span class="row"><${Meter} share=${total ? task.restored / total : 0} />${format.count(task.remaining)} records to restore</span>`;
+  return html`<span class="row"><${Meter} share=${total ? task.restored / total : 0} />
+    ${format.count(task.remaining)} records to restore</span>`;
 }
 
 const TASK_COLUMNS = [
@@ -118,7 +123,8 @@ const WORKER_COLUMNS = [
     title: "Worker",
     grow: true,
     cell: (worker) =>
-      html`<code>${worker.address || worker.host}</code><p class="note">${worker.problem || worker.report?.unready_reason}</p>`,
+      html`<code>${worker.address || worker.host}</code><p class="note">
+        ${worker.problem || worker.report?.unready_reason}</p>`,
   },
   { title: "State", cell: (worker) => html`<${State} of=${workerState(worker)} />` },
   ofReport("Up for", (report) => format.duration(report.uptime_s)),
@@ -148,7 +154,8 @@ function errorDetail(error) {
   return html`<div class="stack">
     <pre class="block">${error.error}${error.place && `\nat ${error.place}`}</pre>
     <div class="key-value">
-      <${Value} title="Key" field=${field(error.key)} missing="no key" /><${Value} title="Value" field=${field(error.value)} />
+      <${Value} title="Key" field=${field(error.key)} missing="no key" />
+        <${Value} title="Value" field=${field(error.value)} />
     </div>
     ${error.offset != null && html`<p class="muted">The whole record: <${RecordLink} ...${error} /></p>`}
   </div>`;
@@ -213,7 +220,8 @@ function App({ app, query }) {
 
 export function AppPage({ names: [name], query }) {
   const app = useApi("app", { name });
-  return html`<${Page} title=${name} parents=${[["Apps", ["apps"]]]} badges=${app.data && html`<${State} of=${app.data.state} />`}>
+  return html`<${Page} title=${name} parents=${[["Apps", ["apps"]]]}
+    badges=${app.data && html`<${State} of=${app.data.state} />`}>
     <${Loaded} from=${app}>${(data) => html`<${App} app=${data} query=${query} />`}<//>
   <//>`;
 }
