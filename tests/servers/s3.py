@@ -75,6 +75,8 @@ class S3Server:
             "ip.bind": "127.0.0.1",
             "master.telemetry": "false",
             "master.peers": "none",
+            "master.electionTimeout": "500ms",
+            "master.heartbeatInterval": "100ms",
             "master.volumeSizeLimitMB": 64,
             "volume.max": 100,
             "volume.minFreeSpace": "10MiB",
@@ -96,6 +98,10 @@ class S3Server:
         if process is not None:
             process.kill()
             process.wait(WAIT_S)
+        for name, port in self._ports.items():  # No option moves these sockets.
+            Path(f"/tmp/seaweedfs-{name.partition('.')[0]}-grpc-{port}.sock").unlink(
+                missing_ok=True
+            )
 
     def keys(self, prefix: str) -> list[str]:
         """The objects whose keys begin so."""
