@@ -75,8 +75,6 @@ class S3Server:
             "ip.bind": "127.0.0.1",
             "master.telemetry": "false",
             "master.peers": "none",
-            "master.electionTimeout": "500ms",
-            "master.heartbeatInterval": "100ms",
             "master.volumeSizeLimitMB": 64,
             "volume.max": 100,
             "volume.minFreeSpace": "10MiB",
