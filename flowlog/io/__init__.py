@@ -3,10 +3,14 @@
 Each module imports its libraries only when its connector is made, so importing this is quick.
 """
 
+from flowlog.io.http_sink import http as http
+from flowlog.io.mqtt_source import mqtt as mqtt
+from flowlog.io.webhook_source import webhook as webhook
 from flowlog.streams.connectors.protocols import BadRow as BadRow
 from flowlog.streams.connectors.protocols import BadRowError as BadRowError
 from flowlog.streams.connectors.protocols import Chunk as Chunk
 from flowlog.streams.connectors.protocols import ConnectorError as ConnectorError
+from flowlog.streams.connectors.protocols import RetryLaterError as RetryLaterError
 from flowlog.streams.connectors.protocols import Sink as Sink
 from flowlog.streams.connectors.protocols import SinkBatch as SinkBatch
 from flowlog.streams.connectors.protocols import SinkInfo as SinkInfo

@@ -1,0 +1,214 @@
+"""`fl.io.http`: sends records to a URL as JSON."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal
+from urllib.parse import quote, unquote, urlsplit
+
+import msgspec
+
+from flowlog.errors import ConfigError
+from flowlog.extras import require
+from flowlog.streams.connectors.protocols import (
+    BadRowError,
+    ConnectorError,
+    RetryLaterError,
+    Sink,
+    SinkBatch,
+    SinkInfo,
+    SinkRow,
+    SinkRun,
+    SinkWriter,
+)
+from flowlog.streams.durations import Duration, to_ms
+
+HttpHeaders = Mapping[str, str]
+
+_NOT_THE_ROW: Final = {401, 403, 404, 405, 407, 408, 410, 414, 415, 421, 425, 426, 429, 431}
+"""Client errors that every record would get, or that pass."""
+_ANSWER_BYTES: Final = 64 << 10
+_SHOWN_CHARACTERS: Final = 300
+
+
+def http(
+    url: str,
+    *,
+    batch: int | None = None,
+    method: Literal["POST", "PUT", "PATCH"] = "POST",
+    headers: HttpHeaders | Callable[[], HttpHeaders] | None = None,
+    timeout: Duration = "30s",
+    ca: str | None = None,
+) -> Sink:
+    """A sink that sends each value as JSON, in the order of its partition. It needs the extra `http`.
+
+    At least once: a record has the same `Idempotency-Key` each time. A 4xx answer makes it a bad
+    row, unless it is about the URL or the credentials. All else is retried, and no redirect is followed.
+
+    Args:
+        url: may hold `USER:PASSWORD@` for basic authentication. Only its host is ever shown.
+        batch: send arrays of up to so many objects with `id`, `key`, `value` and `timestamp_ms`.
+        headers: or a function that gives them for each request, for a token that expires.
+        timeout: for connecting, and for each wait for the answer.
+        ca: a PEM file with the authorities to trust; the system's unless given.
+
+    Raises:
+        ConfigError: an option cannot be used.
+    """
+    require("urllib3", extra="http", needed_by="fl.io.http")
+    origin, target, login = _parts_of(url)
+    if batch is not None and (type(batch) is not int or batch < 1):
+        raise ConfigError(f"batch={batch!r}", hint="a number of records, such as 500")
+    if method not in ("POST", "PUT", "PATCH"):
+        raise ConfigError(f"method={method!r}", hint='"POST", "PUT" or "PATCH"')
+    if ca and not origin.startswith("https"):
+        raise ConfigError("ca= is for TLS", hint="begin the URL with https://")
+    if headers is not None and not callable(headers):
+        _checked(headers, ConfigError)
+    info = SinkInfo(
+        kind="http",
+        description=f"{method} {origin}",
+        guarantee="at_least_once",
+        batch_records=batch or 1,
+    )
+    timeout_s = to_ms(timeout) / 1000
+    return Http(
+        info, origin, method, batch is not None, timeout_s, ca, target, login, headers or {}
+    )
+
+
+@dataclass(frozen=True)
+class Http:
+    """See `http`. `target`: the path and the query."""
+
+    info: SinkInfo
+    origin: str
+    method: str
+    sends_arrays: bool
+    timeout_s: float
+    ca: str | None
+    target: str = field(repr=False)
+    login: HttpHeaders = field(repr=False)
+    headers: HttpHeaders | Callable[[], HttpHeaders] = field(repr=False)
+
+    @contextmanager
+    def open(self, run: SinkRun) -> Iterator[SinkWriter]:
+        import urllib3
+
+        tls = {"ca_certs": self.ca} if self.ca else {}
+        with urllib3.connection_from_url(self.origin, timeout=self.timeout_s, **tls) as pool:
+            yield _Writer(self, run, pool)
+
+
+class _Writer:
+    def __init__(self, sink: Http, run: SinkRun, pool: Any) -> None:
+        self._sink = sink
+        self._pool = pool
+        self._prefix = hashlib.sha256(run.id.encode()).hexdigest()[:16]
+        self._key_json = _json_encoder(run.key_type)
+        self._value_json = _json_encoder(run.value_type)
+
+    def stored_offsets(self) -> None:
+        return None
+
+    def write(self, batch: SinkBatch) -> None:
+        if not batch.rows:
+            return
+        prefix, first = f"{self._prefix}-{batch.partition}", batch.rows[0]
+        own = {"content-type": "application/json", "idempotency-key": f"{prefix}-{first.offset}"}
+        try:
+            if self._sink.sends_arrays:
+                own["idempotency-key"] += f"-{batch.rows[-1].offset}"
+                body = msgspec.json.encode([self._entry(prefix, row) for row in batch.rows])
+            else:
+                body = bytes(self._value_json(first.value))
+                if first.key is not None:
+                    key = first.key if type(first.key) is str else bytes(self._key_json(first.key))
+                    own["flowlog-key"] = quote(key, safe="")
+        except (TypeError, ValueError) as error:
+            raise BadRowError(f"it cannot be written as JSON: {error}") from error
+        self._send(body, own)
+
+    def _entry(self, prefix: str, row: SinkRow) -> dict[str, Any]:
+        return {
+            "id": f"{prefix}-{row.offset}",
+            "key": self._key_json(row.key),
+            "value": self._value_json(row.value),
+            "timestamp_ms": row.timestamp_ms,
+        }
+
+    def _send(self, body: bytes, own: HttpHeaders) -> None:
+        import urllib3
+
+        sink = self._sink
+        given = _checked(sink.headers() if callable(sink.headers) else sink.headers, ConnectorError)
+        try:
+            response = self._pool.urlopen(
+                sink.method,
+                sink.target,
+                body,
+                {**own, **sink.login, **given},
+                retries=False,
+                redirect=False,
+                preload_content=False,
+            )
+            text = response.read(_ANSWER_BYTES).decode(errors="replace")
+        except urllib3.exceptions.HTTPError as error:  # Its text may have the path.
+            reason = str(error).replace(sink.target, "/") or type(error).__name__
+            raise ConnectionError(f"{sink.origin}: {reason}") from None
+        if not response.isclosed():  # The rest of a long answer is not read.
+            response.close()
+        response.release_conn()
+        if not 200 <= response.status < 300:
+            raise _error_of(sink.origin, response, text[:_SHOWN_CHARACTERS])
+
+
+def _error_of(origin: str, response: Any, text: str) -> Exception:
+    import urllib3
+
+    status = response.status
+    if 300 <= status < 400:
+        text = "a redirect is not followed: give the final URL"
+    message = f"{origin} answers {status}" + (f": {text}" if text else "")
+    with suppress(urllib3.exceptions.InvalidHeader, ValueError, OverflowError):
+        if (after_s := urllib3.Retry().get_retry_after(response)) is not None:
+            return RetryLaterError(message, after_s=after_s)
+    if 400 <= status < 500 and status not in _NOT_THE_ROW:
+        return BadRowError(message)
+    return ConnectionError(message)
+
+
+def _json_encoder(kind: Any) -> Callable[[Any], msgspec.Raw]:
+    """As a topic of that type has it, if that is JSON."""
+    from flowlog.streams.serdes.resolve import serde_for
+
+    encode: Callable[[Any], bytes] = msgspec.json.encode
+    with suppress(ConfigError):  # a type with a serde of the user's
+        serde = serde_for(kind)
+        encode = serde.encode if serde.format == "json" else serde.to_json or encode
+    return lambda value: msgspec.Raw(b"null" if value is None else encode(value))
+
+
+def _parts_of(url: str) -> tuple[str, str, HttpHeaders]:
+    """The origin, the target and the login. The error leaves out the URL, which may be a secret."""
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
+            user, _, host = parts.netloc.rpartition("@")
+            pair = unquote(user if ":" in user else f"{user}:").encode()
+            login = {"authorization": f"Basic {base64.b64encode(pair).decode()}"} if user else {}
+            target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+            return f"{parts.scheme}://{host}", target, login
+    raise ConfigError("that is not an HTTP URL", hint="as in https://example.com/events")
+
+
+def _checked(headers: HttpHeaders, error: Callable[[str], Exception]) -> HttpHeaders:
+    """With names in lower case. The library's own error would show the value."""
+    for name, value in headers.items():
+        if not (isinstance(value, str) and value.isascii() and value.isprintable()):
+            raise error(f"the value of header {name} is not one line of ASCII text")
+    return {name.lower(): value for name, value in headers.items()}
