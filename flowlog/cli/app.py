@@ -6,7 +6,7 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -201,6 +201,8 @@ def reset_command(
         "output topics keep their old records, including rows that the app no longer computes:"
         " delete a topic that must match its table"
     )
+    for note in _connector_notes(name, topology, inventory.partition_counts):
+        chosen.note(note)
     if dry_run:
         return
     if not yes:
@@ -221,6 +223,24 @@ def reset_command(
         error.try_command = ""
         raise
     chosen.note(f"reset {name}; its next worker begins at {position}")
+
+
+def _connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) -> Iterator[str]:
+    """What a reset means for sources and sinks. Without the code, their topics give them away."""
+    from flowlog.streams.topology.names import name_and_version
+
+    if topology is None:
+        prefix = f"{name_and_version(app)[0]}-"
+        if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
+            yield "sources keep their positions; sinks of steps and tables get all results again"
+        return
+    for one in topology.connectors:
+        if one.kind == "source":
+            yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
+        elif one.is_table:
+            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more"
+        elif one.owns_topic:
+            yield f"warning: sink {one.name} appends all results again: empty its target first"
 
 
 def _skipped_input(cluster: Any, plan: ResetPlan) -> str:

@@ -99,6 +99,12 @@ def rebuild_command(
                 f"{step.name} has sessions: if other records reach it now, or their keys have changed, those"
                 " open at the switch are written twice or never. Reset the app in that case"
             )
+    for sink in loaded.topology().connectors:
+        if sink.kind == "sink" and sink.is_table:
+            chosen.note(
+                f"sink {sink.name} gets only the rows that change after the switch: the others stay"
+                " as they are, or missing. To write all rows, reset the app instead"
+            )
     warn_of_deleted_records(chosen, (*plan.sources, *plan.new_sources), loaded.topology())
     if dry_run:
         return

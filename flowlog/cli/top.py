@@ -49,6 +49,18 @@ INPUT_COLUMNS: Final = (
     Column("lag", "count"),
     Column("lag_seconds", "seconds"),
 )
+CONNECTOR_COLUMNS: Final = (
+    Column("connector"),
+    Column("kind"),
+    Column("description", wide=True),
+    Column("state"),
+    Column("records_per_s", "count"),
+    Column("records", "count"),
+    Column("failed", "count"),
+    Column("lag", "count"),
+    Column("retries", "count", wide=True),
+    Column("error"),
+)
 WORKER_COLUMNS: Final = (
     Column("member_id", wide=True),
     Column("worker"),
@@ -85,7 +97,7 @@ ERROR_COLUMNS: Final = (
     help="Time between two readings.",
 )
 def command(app: str | None, once: bool, interval_s: float) -> int:
-    """Watch APP's steps, lag, tasks and errors live.
+    """Watch APP's steps, connectors, lag, tasks and errors live.
 
     APP may be left out if the cluster has only one. Press q or Ctrl-C to leave. -o jsonl prints
     a line for each interval; -o json and -o csv imply --once.
@@ -133,7 +145,8 @@ class Readings:
         self._last.append(activity)
         notes: list[str] = []
         inputs = input_rows(self._cluster, self._name, self._topology, notes.append)
-        return _document(activity, inputs) | {"notes": notes}
+        connectors = connector_rows(self._cluster, activity)
+        return _document(activity, inputs) | {"connectors": connectors, "notes": notes}
 
     def try_next(self) -> bool:
         """Update `document`; False, with a `problem`, while the cluster is away."""
@@ -209,6 +222,19 @@ def _step(activity: AppActivity, step: StepActivity) -> dict[str, Any]:
     }
 
 
+def connector_rows(cluster: Cluster, activity: AppActivity) -> list[dict[str, Any]]:
+    """A sink's row has the lag of its group."""
+    rows = []
+    for one in activity.connectors:
+        row = msgspec.structs.asdict(one) | {"lag": None, "lag_seconds": None}
+        row["connector"], row["records_per_s"] = row.pop("name"), row.pop("rate")
+        if one.kind == "sink":
+            for read in input_rows(cluster, one.group, None, lambda _: None):
+                row |= {"lag": read["lag"], "lag_seconds": read["lag_seconds"]}
+        rows.append(row)
+    return rows
+
+
 def _worker(worker: WorkerActivity) -> dict[str, Any]:
     report = worker.report
     counts = "commits", "rollbacks", "rebalances"
@@ -245,6 +271,7 @@ def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
     for title, columns, rows, most in (
         ("steps", STEP_COLUMNS, map(_step_cells, document["steps"]), None),
         ("inputs", INPUT_COLUMNS, map(_with_rate, document["inputs"]), None),
+        ("connectors", CONNECTOR_COLUMNS, map(_connector_cells, document["connectors"]), None),
         ("workers", WORKER_COLUMNS, map(_with_bar, document["workers"]), None),
         ("tasks", TASK_COLUMNS, map(_task_cells, tasks), ROWS_SHOWN),
         ("errors", ERROR_COLUMNS, map(_error_cells, document["errors"]), ROWS_SHOWN),
@@ -283,6 +310,10 @@ def _step_cells(step: Row) -> Row:
         "dropped": count("dropped", 0),
         "calls": f"{step['running_calls']:.1f}/{places}" if places else None,
     }
+
+
+def _connector_cells(row: Row) -> Row:
+    return {**_with_rate(row), "failed": row["skipped"] + row["dead_letters"]}
 
 
 def _task_cells(task: Row) -> Row:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,7 +32,16 @@ def as_text(document: Document) -> str:
             f"  {store['name']}  {store['kind']}  changelog {store['changelog']}"
             for store in document["stores"]
         ]
+    if connectors := document.get("connectors"):
+        lines += ["", "connectors", *map(_connector_line, connectors)]
     return "\n".join(lines) + "\n"
+
+
+def _connector_line(one: Document) -> str:
+    ends = one["description"], one["topic"]
+    start, end = ends if one["kind"] == "source" else reversed(ends)
+    guarantee = one["guarantee"].replace("_", " ")
+    return f"  {one['kind']:<6}  {one['name']}  from {start}  to {end}  {guarantee}"
 
 
 def _step_lines(steps: list[Document]) -> Iterator[str]:
@@ -66,7 +75,9 @@ class _Drawing:
         self._steps = _numbered(
             "n", ((p["number"], s["name"]) for p in self.parts for s in p["steps"])
         )
-        self.topics = _numbered("t", (t for p in self.parts for t in [*p["sources"], *p["sinks"]]))
+        self.connectors = {f"c{n}": one for n, one in enumerate(document.get("connectors", ()))}
+        topics = [t for p in self.parts for t in [*p["sources"], *p["sinks"]]]
+        self.topics = _numbered("t", [*topics, *(c["topic"] for c in self.connectors.values())])
         self.stores = _numbered(
             "s", (s["store"] for p in self.parts for s in p["steps"] if s["store"])
         )
@@ -86,12 +97,15 @@ class _Drawing:
                     yield _Arrow(me, self.topics[topic])
                 if step["store"]:
                     yield _Arrow(me, self.stores[step["store"]], flows=False)
+        for me, one in self.connectors.items():
+            topic = self.topics[one["topic"]]
+            yield _Arrow(me, topic) if one["kind"] == "source" else _Arrow(topic, me)
 
     def _input(self, part: Document, name: str) -> str:
         return self._steps.get((part["number"], name)) or self.topics[name]
 
 
-def _numbered(letter: str, names: Iterator[Any]) -> dict[Any, str]:
+def _numbered(letter: str, names: Iterable[Any]) -> dict[Any, str]:
     return {name: f"{letter}{number}" for number, name in enumerate(dict.fromkeys(names))}
 
 
@@ -100,6 +114,7 @@ def as_mermaid(document: Document) -> str:
     drawing = _Drawing(document)
     lines = ["flowchart LR"]
     lines += [f"  {i}[({_mermaid(topic)})]" for topic, i in drawing.topics.items()]
+    lines += [f"  {i}([{_mermaid(c['description'])}])" for i, c in drawing.connectors.items()]
     for part in drawing.parts:
         lines.append(f'  subgraph p{part["number"]}["sub-topology {part["number"]}"]')
         for step in part["steps"]:
@@ -122,6 +137,7 @@ def as_dot(document: Document) -> str:
     drawing = _Drawing(document)
     lines = [f"digraph {_dot(document['app'])} {{", "  rankdir=LR;"]
     lines += [f"  {i} [shape=cylinder, label={_dot(t)}];" for t, i in drawing.topics.items()]
+    lines += [f"  {i} [label={_dot(c['description'])}];" for i, c in drawing.connectors.items()]
     for part in drawing.parts:
         lines.append(f"  subgraph cluster_{part['number']} {{")
         lines.append(f'    label="sub-topology {part["number"]}";')

@@ -6,16 +6,19 @@ import json
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.groups import list_groups
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.reading import TIMEOUT_S, activity_of
+from flowlog.streams.runtime.activity.reading import TIMEOUT_S, activity_of, connector_workers
 from flowlog.streams.runtime.activity.summary import AppActivity
 from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.topology.names import name_and_version
 
 from .sample import GroupSample, Sample
 from .workers import ask_worker
@@ -44,14 +47,18 @@ class Activities:
                 settings = self._cluster.settings
                 answer = ask_worker(settings, address, "/v1/topology", timeout_s=TIMEOUT_S)
                 own.add(json.loads(answer)["app"])
-        return {
-            name: one for name, one in sample.read_groups().items() if one.is_app or name in own
-        }
+        groups = sample.read_groups()
+        apps = {name: one for name, one in groups.items() if one.is_app or name in own}
+        for name in connector_workers(self._cluster, groups).keys() - apps.keys():
+            apps[name] = groups.get(name) or _without_steps(name, groups)
+        return apps
 
     def group_of(self, sample: Sample, app: str) -> GroupSample:
         """Raises APP_NOT_FOUND."""
         group = sample.read_groups().get(app)
-        if group is None or not (group.is_app or app in self.apps(sample)):
+        if group is None or not group.is_app:
+            group = self.apps(sample).get(app)
+        if group is None:
             hint = "an app is listed once a worker has committed a record"
             raise FlowlogError(f"no app {app!r}", code="APP_NOT_FOUND", hint=hint)
         return group
@@ -69,6 +76,15 @@ class Activities:
             positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
             before = kept[0][1] if kept else None
             access = self._cluster.settings.http
-            activity = activity_of(app, members, positions, before, self._workers, access=access)
+            groups = (one.group_id for one in list_groups(self._cluster))
+            known = [*self._workers, *connector_workers(self._cluster, groups, app).get(app, ())]
+            activity = activity_of(app, members, positions, before, known, access=access)
             self._readings[app] = [*kept, (time.monotonic(), activity)]
             return activity
+
+
+def _without_steps(app: str, groups: Mapping[str, GroupSample]) -> GroupSample:
+    """An app with only connectors has no group of its own. Its lag is that of its sinks."""
+    own = [one for name, one in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")]
+    lags = {part: lag for one in own for part, lag in one.lags.items() if one.commits}
+    return GroupSample(replace(own[0].summary, group_id=app), {}, lags, None)

@@ -1169,10 +1169,13 @@ class App:
         worker = WorkerSettings(None, DEFAULT_HTTP, None)
         return Connecting(self, None, None, None, worker, ends_server=True)
 
-    async def caught_up(self, *, timeout: Duration = "1m") -> None:  # noqa: ASYNC109 - it names what is missing
+    async def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:  # noqa: ASYNC109 - it names what is missing
         """Wait until all that was written to the app's topics before this call is processed and committed.
 
         That includes what it leads to in repartition topics and in the app's own inputs.
+
+        Args:
+            sinks: also wait until the sinks have written it, which may take a batch's time.
 
         Raises:
             ClientError: TIMED_OUT; the message names the partitions that are behind.
@@ -1181,7 +1184,7 @@ class App:
         from flowlog.streams.connection import calls
 
         calls.refuse_in_step("app.caught_up()", "it would wait for itself")
-        await calls.caught_up(self._connection(), self._queries(), timeout)
+        await calls.caught_up(self._connection(), self._queries(), timeout, sinks=sinks)
 
     # For the parts of an app
 

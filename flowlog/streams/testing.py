@@ -31,6 +31,7 @@ from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
+from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
@@ -39,6 +40,7 @@ from flowlog.streams.topology.topics import Topic
 
 if TYPE_CHECKING:
     from flowlog.streams.app import App
+    from flowlog.streams.connectors.protocols import Sink
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -208,11 +210,13 @@ class TopologyTestDriver:
     @overload
     def read(self, topic: Topic[K, V]) -> list[Record[K, V]]: ...
     @overload
-    def read(self, topic: str) -> list[Record[Any, Any]]: ...
-    def read(self, topic: str | Topic[K, V]) -> list[Record[K, V]]:
-        """The records written to a topic since the last `read`, by partition."""
-        if isinstance(topic, str):
-            topic = self._named(topic)
+    def read(self, topic: str | Sink) -> list[Record[Any, Any]]: ...
+    def read(self, topic: str | Topic[K, V] | Sink) -> list[Record[K, V]]:
+        """The records written to a topic since the last `read`, by partition.
+
+        Given a sink of `fl.io`, or its name, those that it would get. The sink itself does not run.
+        """
+        topic, reader = self._read_by(topic)
         key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
         return [
             Record(
@@ -223,14 +227,29 @@ class TopologyTestDriver:
                 record.partition,
                 record.offset,
             )
-            for record in self.read_raw(topic.name)
+            for record in self._read_new(topic.name, reader)
         ]
 
     def read_raw(self, topic: str | Topic[Any, Any]) -> list[Record[bytes | None, bytes | None]]:
         """Like `read`, with keys and values as bytes; also works for internal topics."""
         name = topic if isinstance(topic, str) else topic.name
+        return self._read_new(name, name)
+
+    def _read_by(self, given: str | Topic[Any, Any] | Sink) -> tuple[Topic[Any, Any], str]:
+        """The topic, and the name under which the position in it is kept."""
+        if isinstance(given, Topic):
+            return given, given.name
+        for one in self._app.topology().connectors:
+            is_named = given == one.name and one.name not in self._app.topics
+            if isinstance(one, DeclaredSink) and (given is one.sink or is_named):
+                return one.topic, one.group
+        if not isinstance(given, str):
+            raise ConfigError(f"{given!r} is not a topic or a sink of the app")
+        return self._named(given), given
+
+    def _read_new(self, name: str, reader: str) -> list[Record[bytes | None, bytes | None]]:
         logs = self._worker.logs(name)
-        positions = self._read.setdefault(name, [0] * len(logs))
+        positions = self._read.setdefault(reader, [0] * len(logs))
         found: list[Record[bytes | None, bytes | None]] = []
         for partition, log in enumerate(logs):
             messages, positions[partition] = log.read(positions[partition])

@@ -14,7 +14,7 @@ import logging
 import math
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from ipaddress import IPv6Address, IPv6Network, ip_address
 from typing import Final, TypeVar
 from urllib.parse import parse_qs
@@ -91,11 +91,17 @@ class Login:
     """ASGI middleware; see the module."""
 
     def __init__(
-        self, app: ASGIApp, access: HttpSettings, *, clock: Callable[[], float] = time.monotonic
+        self,
+        app: ASGIApp,
+        access: HttpSettings,
+        *,
+        open_paths: Collection[str] = (),
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Raises `ConfigError` if the token cannot be used."""
         self._app = app
         self._access = access
+        self._open_paths = open_paths
         self._clock = clock
         self._digests = list(map(_digest, access.tokens()))
         self._read_s = clock()
@@ -117,7 +123,7 @@ class Login:
     async def _intercept(self, request: Request) -> Response | None:
         """None lets the request through."""
         path = request.scope["path"]
-        if path in PROBES and request.method in ("GET", "HEAD"):
+        if path in self._open_paths or (path in PROBES and request.method in ("GET", "HEAD")):
             return None
         if (request.method, path) == ("POST", "/login"):
             return await self._log_in(request)

@@ -6,6 +6,7 @@ import errno
 import logging
 import socket
 import threading
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.config.file import load_config
@@ -64,8 +65,8 @@ class WebServer:
         """Where a browser on this machine finds the server."""
         return url_of(self.host, self.port, self.access)
 
-    def start(self, app: ASGIApp) -> None:
-        """Serve. The app gets no lifespan events."""
+    def start(self, app: ASGIApp, *, open_paths: Collection[str] = ()) -> None:
+        """Serve. The app gets no lifespan events, and does its own checks for `open_paths`."""
         import uvicorn
 
         from .guard import Guard
@@ -75,7 +76,7 @@ class WebServer:
             logging.getLogger(name).addFilter(_is_worth_logging)
         self._warn_if_exposed()
         if self.access.has_token:
-            app = Login(app, self.access)
+            app = Login(app, self.access, open_paths=open_paths)
         allowed = self.access.allow_hosts.replace(",", " ").split()
         config = uvicorn.Config(
             Guard(app, own_name=self._own_name, allowed=allowed),

@@ -1,7 +1,10 @@
 """The runtime of connectors, with a source and a sink that live in the test."""
 
 import asyncio
+import subprocess
+import sys
 import threading
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
 
@@ -9,13 +12,17 @@ import msgspec
 import pytest
 
 import flowlog as fl
+from flowlog.cli.topology import as_dot, as_mermaid, as_text
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import group_lag
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.runtime.connectors.sinking import start_offset
 from flowlog.streams.runtime.ports import Committed
 from tests.e2e.waiting import wait_until
+
+FLOWLOG = sys.executable, "-m", "flowlog"
 
 
 class Sale(msgspec.Struct):
@@ -103,7 +110,7 @@ def test_a_sink_waits_for_its_target_and_sets_bad_rows_aside(broker, tmp_path):
     cluster, sink.is_away = Cluster(ClientSettings(bootstrap=broker.bootstrap)), True
 
     def lag():
-        rows = group_lag(cluster, "aside-aside-sales-list-sink", now_ms=0)
+        rows = group_lag(cluster, "aside.aside-sales-list-sink", now_ms=0)
         return sum(row.lag for row in rows)
 
     with running(app, broker, tmp_path) as client:
@@ -132,6 +139,130 @@ def test_an_error_that_no_retry_mends_stops_the_worker(broker, tmp_path, error, 
 
     with pytest.raises(FlowlogError, match=f"source stops/stops-numbers: .*{text}"):
         app.run(broker.bootstrap, state_dir=str(tmp_path), stop=threading.Event())
+
+
+def _source_of(app, items, value=Sale, **options):
+    """A source that yields the items."""
+
+    def source(position):
+        for at in range(position or 0, len(items)):
+            yield items[at], at + 1
+
+    source.__annotations__ = {"position": int | None, "return": Iterator[tuple[value, int]]}
+    return app.source(f"{app.name}-in", **options)(source)
+
+
+@pytest.mark.thorough
+def test_what_its_topic_does_not_take_is_a_bad_row_of_a_source(broker, tmp_path):
+    app, sink = fl.App("typed", on_error=fl.dlq(), partitions=1), ListSink()
+    items = [Sale("a", 1), "text", Sale("a", "2"), None, Sale("a" * 6000, 3), Sale("a", 4)]
+    _source_of(app, items, config={"max.message.bytes": "5000"}).to(sink)
+    letters = app.topic("typed-dlq", value=bytes)
+
+    with running(app, broker, tmp_path) as client:
+        wait_until(lambda: len(sink.rows) >= 2, what="written")
+        assert [sale.cents for _, sale in sink.rows] == [1, 4]
+        with client.subscribe(letters, start="earliest") as feed:
+            assert [next(feed).value[:4] for _ in range(4)] == [b"'tex", b"Sale", b"None", b'{"sh']
+
+
+@pytest.mark.thorough
+def test_a_registry_that_is_away_makes_no_bad_row(broker, tmp_path):
+    calls = Counter()
+
+    def flaky(function):
+        def call(given):
+            calls[threading.current_thread().name, function] += 1
+            if calls[threading.current_thread().name, function] == 1:
+                raise RegistryError("away", code="REGISTRY_UNAVAILABLE")
+            return function(given)
+
+        return call
+
+    class Words:
+        serde = fl.serde(str, encode=flaky(str.encode), decode=flaky(bytes.decode))
+        info = fl.io.SourceInfo(description="words", value=serde)
+
+        def read(self, run):
+            yield fl.io.Chunk([] if run.positions else ["a", "b"], {"is_done": True})
+
+    app, sink = fl.App("away", on_error="skip", partitions=1), ListSink()
+    app.source("away-words", Words()).to(sink)
+    with running(app, broker, tmp_path):
+        wait_until(lambda: len(sink.rows) == 2, what="written")
+    assert sink.rows == [(None, "a"), (None, "b")]
+
+
+def _totals(name, sink, **options):
+    app = fl.App(name, partitions=1, **options)
+    sales = app.topic(f"{name}-sales", value=Sale)
+    counts = sales.count(name="counts")
+    if sink is not None:
+        counts.to(sink)
+    return app, sales
+
+
+@pytest.mark.thorough
+def test_caught_up_waits_for_sinks_unless_told_not_to(broker, tmp_path):
+    app, sales = _totals("waits", sink := ListSink())
+    sink.is_away = True
+    with running(app, broker, tmp_path) as client:
+        client.send(sales, Sale("a", 1), key="a")
+        client.caught_up(sinks=False)
+        with pytest.raises(FlowlogError, match="has not caught up"):
+            client.caught_up(timeout="1s")
+        sink.is_away = False
+        client.caught_up()
+        assert sink.rows == [("a", 1)]
+
+
+@pytest.mark.thorough
+def test_a_late_sink_says_what_it_lacks_and_gets_it_after_a_reset(broker, tmp_path, caplog):
+    app, sales = _totals("late", None)
+    with running(app, broker, tmp_path) as client:
+        client.send(sales, Sale("a", 1), key="a")
+        client.caught_up()
+    app, sales = _totals("late", sink := ListSink())
+    with running(app, broker, tmp_path) as client:
+        client.caught_up()
+    assert "sink counts-list is new, and lacks the rows that its table has already" in caplog.text
+    assert sink.rows == []
+
+    reset = ["app", "reset", "late", "--yes", "--state-dir", str(tmp_path)]
+    done = subprocess.run(
+        [*FLOWLOG, "-b", broker.bootstrap, *reset], capture_output=True, text=True
+    )
+    assert "sinks of steps and tables get all results again" in done.stderr
+    with running(app, broker, tmp_path) as client:
+        client.caught_up()
+    assert sink.rows == [("a", 1)]
+
+
+def test_a_test_reads_what_a_sink_would_get():
+    app, sales = _totals("tested", counts := ListSink())
+    sales.to(ListSink(), name="archive")
+    with app.test() as t:
+        t.send(sales, Sale("a", 1), key="a")
+
+        assert [(row.key, row.value) for row in t.read(counts)] == [("a", 1)]
+        assert [row.value for row in t.read(sales)] == [Sale("a", 1)]
+        assert [row.value for row in t.read("archive")] == [Sale("a", 1)]
+        assert t.read(counts) == t.read("archive") == counts.rows == []
+        with pytest.raises(ConfigError, match="not a topic or a sink of the app"):
+            t.read(ListSink())
+
+
+def test_the_topology_shows_connectors():
+    app = fl.App("shown")
+    app.source("hooks", fl.io.webhook("/pay", value=Sale)).to(ListSink())
+    document = app.topology().describe()
+
+    assert as_text(document).splitlines()[-2:] == [
+        "  source  hooks  from POST /pay  to hooks  at least once",
+        "  sink    hooks-list  from hooks  to a list  exactly once",
+    ]
+    assert as_mermaid(document).splitlines()[-2:] == ["  c0 --> t0", "  t0 --> c1"]
+    assert 'c1 [label="a list"]' in as_dot(document)
 
 
 def _declared_sink(*, owns_topic):

@@ -11,12 +11,13 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.activity.lag import LagCollector
 from flowlog.streams.runtime.activity.metrics import worker_registry
 from flowlog.streams.runtime.activity.report import Graph, GraphStep, StepReport, WorkerReport
+from flowlog.streams.runtime.connectors.status import ConnectorStatus
 
 from .markdown import code, prose, table
 
 
 def worker_metrics() -> list[Metric]:
-    """What a worker with one step and one topic reports."""
+    """What a worker with one step, one topic and one sink reports."""
     report = WorkerReport(
         app="app",
         run_id="",
@@ -25,6 +26,11 @@ def worker_metrics() -> list[Metric]:
         topics={"topic": 0},
         thread_s={"steps": 0.0},
         standby_lag=0,
+        connectors=(
+            ConnectorStatus(
+                name="a", kind="sink", description="", guarantee="", topic="", group=""
+            ),
+        ),
     )
     registry = worker_registry(lambda: report)
     lags = [PartitionLag(Partition("topic", 0), 0, 0, 0, 0.0, "")]

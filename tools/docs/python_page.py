@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import flowlog
-from flowlog import testing
+from flowlog import io, testing
 
 from . import docstrings
 from .markdown import code, fenced, link, table
@@ -32,8 +32,10 @@ SECTIONS: Final = {
     "Aggregates": ("aggregates",),
     "Queries": ("reading",),
     "Binary numbers": ("serde",),
+    "Connectors": (),
+    "Writing a connector": ("protocols",),
     "A broker in your process": ("embedded",),
-    "Testing": ("testing", "check", "inputs", "broker_process", "cluster_process"),
+    "Testing": ("testing", "check", "inputs", "checks", "broker_process", "cluster_process"),
     "Exceptions": ("errors",),
     "Other": (),
 }
@@ -44,6 +46,7 @@ REACHED: Final = {
     "streams.table": ("TableFunction", "WindowedTableFunction"),
     "streams.reading": ("Scan", "LocalView", "LocalWindows"),
     "streams.testing": ("TopologyTestDriver", "Record"),
+    "testing.connectors.checks": ("ConnectorReport",),
     "testing.broker_process": ("BrokerProcess",),
     "testing.cluster_process": ("ClusterProcess",),
     "errors": ("FlowlogError", "ConfigError"),
@@ -71,12 +74,18 @@ CONSTANTS: Final = {
 def blocks() -> Iterator[str]:
     objects = {f"fl.{name}": getattr(flowlog, name) for name in flowlog._HOMES}
     objects |= {f"fl.testing.{name}": getattr(testing, name) for name in testing._HOMES}
+    objects |= {
+        f"fl.io.{name}": value
+        for name, value in vars(io).items()
+        if callable(value) and not name.startswith("_") and value.__module__.startswith("flowlog.")
+    }
     for module, names in REACHED.items():
         objects |= {name: getattr(import_module(f"flowlog.{module}"), name) for name in names}
     sections: dict[str, list[str]] = {title: [] for title in SECTIONS}
     for name, value in objects.items():
         module = value.__module__.rpartition(".")[2]
-        sections[next((t for t in SECTIONS if module in SECTIONS[t]), "Other")].append(name)
+        title = next((one for one in SECTIONS if module in SECTIONS[one]), "Other")
+        sections["Connectors" if value.__module__.startswith("flowlog.io.") else title].append(name)
     sections = {title: names for title, names in sections.items() if names}
     # Anchors ignore case, and `fl.Rec` is not `fl.rec`.
     headings = {name: "class " * inspect.isclass(one) + name for name, one in objects.items()}
@@ -115,7 +124,8 @@ def _object(name: str, value: Any, shown: dict[Any, str]) -> Iterator[str]:
 def _class(name: str, kind: type, shown: dict[Any, str]) -> Iterator[str]:
     """`shown` has the heading of each member that the page has explained, for those inherited."""
     if issubclass(kind, Exception):
-        yield fenced("python", f"from {kind.__module__} import {name}")
+        is_exported = name.startswith("fl.io.")
+        yield "" if is_exported else fenced("python", f"from {kind.__module__} import {name}")
     elif kind.__name__ in CONSTRUCTED:
         yield fenced("python", _signature(name, kind.__init__, returns=False))
     elif fields := _fields(kind):

@@ -12,10 +12,12 @@ from typing import Final
 from flowlog.cli.app import input_rows, problem_rows, refuse_unknown, resolve_app
 from flowlog.cli.output import Row
 from flowlog.cli.text import plural, short_duration, short_time
+from flowlog.cli.top import connector_rows
 from flowlog.client.cluster import Cluster
 from flowlog.streams.runtime.activity.reading import read_app
 from flowlog.streams.runtime.activity.summary import AppActivity
 from flowlog.streams.runtime.admin.inventory import Inventory, take_inventory
+from flowlog.streams.runtime.admin.start_checks import late_sinks
 from flowlog.streams.runtime.readiness import STUCK
 from flowlog.streams.topology.topology import Topology
 
@@ -23,6 +25,7 @@ from .findings import Finding, Status, listed
 
 MEASURE_S: Final = 2.0
 LAG_S: Final = 60.0
+SINK_LAG_S: Final = 300.0
 FULL_SHARE: Final = 0.8
 """A step that takes so much of the task thread's time, or of its places for calls, limits the app."""
 RECENT_MS: Final = 3_600_000
@@ -57,6 +60,11 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         yield from check_waits(activity, first)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
         yield check_steps(activity, given)
+    if topology is not None:
+        hint, command = "to write all results, reset the app", f"flowlog app reset {given}"
+        for message in late_sinks(topology, inventory):
+            yield Finding("connectors", "warning", message, hint, command)
+    yield from (check_connector(row, given) for row in connector_rows(cluster, activity))
 
 
 def _definition(
@@ -190,6 +198,26 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
     else:
         return Finding("steps", "ok", message)
     return Finding("steps", "warning", message, hint, f"flowlog app top {app}")
+
+
+def check_connector(row: Row, app: str) -> Finding:
+    """Whether it reaches the other side, keeps up, and takes all rows."""
+    name, top = f"{row['kind']} {row['connector']}", f"flowlog app top {app}"
+    if row["state"] in ("retrying", "failed"):
+        message, hint = f"{name} is {row['state']}: {row['error']}", f"check {row['description']}"
+        return Finding("connectors", "failed", message, hint, top)
+    if (row["lag_seconds"] or 0) >= SINK_LAG_S:
+        message = f"a record has waited {short_duration(row['lag_seconds'])} for {name}"
+        hint = "unless its batches take that long, the target is too slow"
+        return Finding("connectors", "warning", message, hint, top)
+    if row["dead_letters"]:
+        message = f"{name} has {plural(row['dead_letters'], 'dead letter')}"
+        return Finding("connectors", "warning", message, "see why", f"flowlog dlq list {app}")
+    if row["skipped"]:
+        message = f"{name} has skipped {plural(row['skipped'], 'bad row')}"
+        hint = "the worker's log names them; on_error=fl.dlq() would keep them"
+        return Finding("connectors", "warning", message, hint)
+    return Finding("connectors", "ok", f"{name}: {row['state']}")
 
 
 def _read_count(activity: AppActivity) -> int:

@@ -162,6 +162,23 @@ ALERTS: Final = (
         "Step {{ $labels.step }} of {{ $labels.app }} has new dead letters.",
         "See them with `flowlog dlq list`, fix the cause, then run `flowlog dlq replay`.",
     ),
+    Alert(
+        "FlowlogConnectorRetrying",
+        "warning",
+        "5m",
+        'max by (app, connector) (flowlog_stream_connector_state{state="retrying"}) == 1',
+        "Connector {{ $labels.connector }} of {{ $labels.app }} keeps failing.",
+        "`flowlog app top` shows its error. It goes on by itself when the other side is back.",
+    ),
+    Alert(
+        "FlowlogConnectorBadRows",
+        "warning",
+        "0m",
+        "sum by (app, connector)"
+        ' (increase(flowlog_stream_connector_records_total{outcome!="processed"}[15m])) > 0',
+        "Connector {{ $labels.connector }} of {{ $labels.app }} has left out bad rows.",
+        "The worker's log names them, and `flowlog dlq list` has those that were kept.",
+    ),
 )
 
 

@@ -85,5 +85,10 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
         **app_row(context, group, activity),
         "activity": structs.replace(activity, workers=workers),
         "topic_flows": flows,
+        "sink_lags": {
+            one.group: sample.groups[one.group].lag().lag
+            for one in activity.connectors
+            if one.kind == "sink" and one.group in sample.groups
+        },
         "history": group_history(context, name),
     }

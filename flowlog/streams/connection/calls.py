@@ -68,20 +68,25 @@ def changes(connection: Connection, node: StoreNode, *, snapshot: bool) -> Feed[
     return Feed(connection, source, source.decode)
 
 
-async def caught_up(connection: Connection, queries: QueryService, within: Duration) -> None:
+async def caught_up(
+    connection: Connection, queries: QueryService, within: Duration, *, sinks: bool
+) -> None:
     """See `App.caught_up`."""
     timeout_s = to_ms(within) / 1000
     if isinstance(connection, KafkaConnection):  # A test has processed all that was sent.
-        with catching_up(connection, queries, timeout_s) as done, anyio.fail_after(timeout_s):
+        with (
+            catching_up(connection, queries, timeout_s, sinks=sinks) as done,
+            anyio.fail_after(timeout_s),
+        ):
             await result_of(done)
 
 
 @contextmanager
 def catching_up(
-    connection: KafkaConnection, queries: QueryService, timeout_s: float
+    connection: KafkaConnection, queries: QueryService, timeout_s: float, *, sinks: bool
 ) -> Iterator[Future[None]]:
     """Wait in a thread, which a silent broker may hold up. The block's TimeoutError gets a reason."""
-    wait = CatchUp(connection, queries, timeout_s)
+    wait = CatchUp(connection, queries, timeout_s, sinks=sinks)
     try:
         yield in_background(wait.run, "flowlog-catch-up")
     except TimeoutError:

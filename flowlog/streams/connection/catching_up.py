@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Collection
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
@@ -22,6 +23,7 @@ from flowlog.streams.runtime.queries.local import QueryService, ReadOptions
 from flowlog.streams.runtime.queries.query import Query
 from flowlog.streams.runtime.versions.log import role_of
 from flowlog.streams.topology.backfill import targets_of
+from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
 
@@ -38,12 +40,13 @@ class CatchUp:
     """One wait; `run` blocks."""
 
     def __init__(
-        self, connection: KafkaConnection, queries: QueryService, timeout_s: float
+        self, connection: KafkaConnection, queries: QueryService, timeout_s: float, *, sinks: bool
     ) -> None:
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
         self._connection = connection
         self._topology = connection.topology
+        self._sinks = [c for c in self._topology.connectors if sinks and c.kind == "sink"]
         self._queries = queries
         self._timeout_s = timeout_s
         self._view = KafkaView(connection.cluster)
@@ -92,6 +95,10 @@ class CatchUp:
         ends = self._view.end_offsets(self._partitions(changelogs))
         self._until(lambda: self._open_transaction(ends))
         self._until(self._unwritten_table)
+        for sink in self._sinks:
+            ends = self._view.end_offsets(self._partitions([sink.topic.name]))
+            with closing(_Gaps(self._connection, ends)) as gaps:
+                self._until(partial(self._unwritten_rows, sink, ends, gaps))
 
     def _until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for."""
@@ -130,6 +137,7 @@ class CatchUp:
 
     def _missing_topics(self) -> str:
         names = {topic.name for topic in self._topology.internal_topics}
+        names |= {sink.topic.name for sink in self._sinks}
         missing = names.difference(self._view.topic_names()) if names else ()
         return f"a worker to create topic {min(missing)}" if missing else ""
 
@@ -144,14 +152,16 @@ class CatchUp:
         return ""
 
     def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
-        for one in self._view.commits(self._topology.app, [(p.topic, p.number) for p in ends]):
-            self._committed[Partition(one.topic, one.partition)] = one.offset
-        behind = [
-            f"{part} (at offset {self._committed.get(part, 0)} of {ends[part]})"
-            for part in sorted(gaps.unprocessed(self._committed))
-        ]
-        more = f" and {len(behind) - NAMED_MAX} more" if len(behind) > NAMED_MAX else ""
-        return ", ".join(behind[:NAMED_MAX]) + more
+        self._committed |= self._commits(self._topology.app, ends)
+        return _behind(self._committed, ends, gaps)
+
+    def _unwritten_rows(self, sink: DeclaredConnector, ends: Offsets, gaps: _Gaps) -> str:
+        behind = _behind(self._commits(sink.group, ends), ends, gaps)
+        return behind and f"sink {sink.name} to write {behind}"
+
+    def _commits(self, group: str, parts: Offsets) -> Offsets:
+        found = self._view.commits(group, [(part.topic, part.number) for part in parts])
+        return {Partition(one.topic, one.partition): one.offset for one in found}
 
     def _open_transaction(self, ends: Offsets) -> str:
         """A commit's markers reach its partitions one by one."""
@@ -171,6 +181,15 @@ class CatchUp:
                 if any(at < committed.get(part, 0) for part, at in page.position.items()):
                     return f"partition {page.partition} of table {node.name} to be written"
         return ""
+
+
+def _behind(committed: Offsets, ends: Offsets, gaps: _Gaps) -> str:
+    behind = [
+        f"{part} (at offset {committed.get(part, 0)} of {ends[part]})"
+        for part in sorted(gaps.unprocessed(committed))
+    ]
+    more = f" and {len(behind) - NAMED_MAX} more" if len(behind) > NAMED_MAX else ""
+    return ", ".join(behind[:NAMED_MAX]) + more
 
 
 class _Gaps:

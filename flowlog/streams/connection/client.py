@@ -53,12 +53,12 @@ class Client:
         record = encode_record(topic, value, key, timestamp, headers)
         return send_record(self._connection, topic, record).result()
 
-    def caught_up(self, *, timeout: Duration = "1m") -> None:
+    def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:
         """See `App.caught_up`."""
         self._connection.check_open()
         timeout_s = to_ms(timeout) / 1000
         if isinstance(self._connection, KafkaConnection):
-            with catching_up(self._connection, self._queries(), timeout_s) as done:
+            with catching_up(self._connection, self._queries(), timeout_s, sinks=sinks) as done:
                 done.result(timeout_s)
 
     @overload

@@ -36,8 +36,10 @@ def encode_record(
             f"None is not a value of topic {topic.name}", hint="fl.Tombstone deletes a key"
         )
     return OutgoingRecord(
-        None if key is None else _encode(topic.key_serde_or_text, key, "key", topic.name),
-        None if value is Tombstone else _encode(topic.value_serde, value, "value", topic.name),
+        None if key is None else encode_checked(topic.key_serde_or_text, key, "key", topic.name),
+        None
+        if value is Tombstone
+        else encode_checked(topic.value_serde, value, "value", topic.name),
         _checked_headers(headers) if headers else (),
         timestamp_ms=None if timestamp is None else _checked_time(timestamp),
     )
@@ -63,7 +65,8 @@ def send_record(
     )
 
 
-def _encode(serde: Serde[Any], given: Any, what: str, topic: str) -> bytes:
+def encode_checked(serde: Serde[Any], given: Any, what: str, topic: str) -> bytes:
+    """`what`: "key" or "value". Raises ConfigError unless a reader would get the same."""
     try:
         encoded = serde.encode(given)
         problem = _difference(serde, given, serde.decode(encoded), what)

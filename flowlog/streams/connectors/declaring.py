@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -12,7 +13,7 @@ from flowlog.streams import on_error as policies
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import Rec
 from flowlog.streams.stream import StreamLike, Topic, add_sink
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_group
+from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_topic
 from flowlog.streams.topology.functions import caller_locals
 from flowlog.streams.topology.names import checked_name
 
@@ -32,6 +33,10 @@ _SINK_TOPIC_CONFIG: Final = {
     "retention.bytes": "-1",
 }
 """Its records wait however long the target is away. The sink trims those that it has written."""
+_PATH: Final = re.compile(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)+/?")
+_WORKER_PATHS: Final = (
+    *("api", "console", "healthz", "livez", "login", "logout", "metrics", "readyz", "v1"),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +75,8 @@ class SourceDecorator:
         if not isinstance(source, Source):
             raise ConfigError(f"{source!r} is not a source", hint="as in fl.io.files(...)")
         app, info = self.app, source.info
+        if info.http_path:
+            _check_path(app, info.http_path)
         topic = app.topic(
             self.name,
             key=info.key,
@@ -83,6 +90,17 @@ class SourceDecorator:
         checked_name(declared.positions_topic, "topic")
         app._add_connector(declared)
         return topic
+
+
+def _check_path(app: App, path: str) -> None:
+    if not _PATH.fullmatch(path) or path.split("/")[1] in _WORKER_PATHS:
+        raise ConfigError(
+            f"a source cannot have the path {path!r}",
+            hint=f'as in "/hooks/pay"; the worker itself serves /{", /".join(_WORKER_PATHS)}',
+        )
+    for other in app._connectors.values():
+        if isinstance(other, DeclaredSource) and other.info.http_path == path:
+            raise ConfigError(f"source {other.name} has the path {path} already")
 
 
 def add_connector_sink(
@@ -107,7 +125,7 @@ def add_connector_sink(
         topic = stream
     else:
         node = stream._as_node()
-        topic = app._sink_topic(checked_name(sink_group(app.name, name), "topic"), node)
+        topic = app._sink_topic(checked_name(sink_topic(app.name, name), "topic"), node)
         topic.config = dict(_SINK_TOPIC_CONFIG)
         add_sink(node, topic)
     app._add_connector(

@@ -7,12 +7,25 @@ only for a `ConnectorError`, and for the exceptions of a faulty program, such as
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import Any, Generic, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    Protocol,
+    TypeVar,
+    runtime_checkable,
+)
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.records import Headers, Rec
+from flowlog.streams.serdes.serde import BYTES, Serde
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -34,6 +47,14 @@ class BadRowError(Exception):
     """
 
 
+class RetryLaterError(Exception):
+    """The other side has asked for a pause. The worker opens the connector again after `after_s`."""
+
+    def __init__(self, message: str, *, after_s: float) -> None:
+        super().__init__(message)
+        self.after_s = after_s
+
+
 # Sources
 
 
@@ -43,7 +64,12 @@ class SourceInfo:
 
     description: for logs and the console, such as a path. It must hold no password.
     value, key: as for `app.topic`.
-    on_every_worker: each worker reads it, and it has no positions. Otherwise one worker does.
+    on_every_worker: each worker reads it, at least once: it has no positions and no transactions.
+        Otherwise one worker does.
+    checks_values: its keys and values are known to be of their types. Otherwise the worker checks
+        each, as `send` does.
+    http_path: it takes the requests for this path of the worker's HTTP port; see `SourceRun.serve`.
+    checks_senders: it authenticates those requests, so they do not need the port's token.
     """
 
     description: str
@@ -51,6 +77,9 @@ class SourceInfo:
     key: Any = None
     guarantee: Guarantee = "exactly_once"
     on_every_worker: bool = False
+    checks_values: bool = False
+    http_path: str = ""
+    checks_senders: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,12 +119,16 @@ class SourceRun:
     name: the source's, which is its topic's. app: the app's name, without its version.
     positions: the committed ones, as JSON gives them back; empty at the first start.
     wait: pauses for so many seconds, or less if the source has to end.
+    serde: `decode` makes a value of the topic from bytes.
+    serve: within `with run.serve(asgi_app):` that app gets the requests for `SourceInfo.http_path`.
     """
 
     app: str
     name: str
     positions: Mapping[str, Any]
     wait: Callable[[float], object]
+    serde: Serde[Any] = BYTES
+    serve: Callable[[ASGIApp], AbstractContextManager[object]] = nullcontext
 
 
 @runtime_checkable

@@ -22,7 +22,7 @@ from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, WorkerSettings, http_settings, worker_settings
-from flowlog.errors import FlowlogError
+from flowlog.errors import ConfigError, FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.runtime.activity.report import WorkerReport
@@ -97,7 +97,7 @@ class Worker:
             access: the token and TLS of the workers' HTTP ports; as configured if None.
 
         Raises:
-            ConfigError: `state_memory` is not a valid size.
+            ConfigError: `state_memory` is not a valid size, or a source needs an HTTP port.
         """
         self._app = app
         self._name = app.topology().app
@@ -121,6 +121,12 @@ class Worker:
         self._tables: RoutedTables | None = None
         self._reporter = Reporter()
         self.connectors = Connectors(settings, app.topology().connectors)
+        if http is None and self.connectors.endpoints:
+            raise ConfigError(
+                f"{self._name} takes requests at {self.connectors.endpoints[0].path}, but this"
+                " worker has no HTTP port",
+                hint='give it one: --http HOST:PORT, or app.run(http="127.0.0.1:6066")',
+            )
         self._has_started = False
         self._session: Session
         """The current one, or between two the last."""
@@ -195,7 +201,8 @@ class Worker:
             self._has_started = True
             log.info("%s: worker started on %s", self._name, self._transport.settings.bootstrap)
             while not session.is_over:
-                self.connectors.follow(is_live=session.links.guard.role.is_live)
+                is_live = session.links.guard.role.is_live
+                self.connectors.follow(app=self._name, address=self.own_address, is_live=is_live)
                 session.loop.step()
             session.release()
         finally:
@@ -256,7 +263,7 @@ class Worker:
 
     def report(self) -> WorkerReport:
         """What it is doing. Time is sampled only in a worker with an HTTP port."""
-        return self._reporter.report(self._session)
+        return self._reporter.report(self._session, self.connectors.statuses())
 
     def lags(self) -> tuple[PartitionLag, ...]:
         """The whole app's lag. Blocks while it asks the cluster; raises ClientError."""

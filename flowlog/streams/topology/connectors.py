@@ -6,24 +6,29 @@ The names leave out the app's version: a new version goes on where the old one s
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from flowlog.streams.on_error import OnError
 
 from .topics import Topic
 
 if TYPE_CHECKING:
-    from flowlog.streams.connectors.protocols import Sink, Source
+    from flowlog.streams.connectors.protocols import Sink, SinkInfo, Source, SourceInfo
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeclaredSource:
     """A source, named after the topic that it writes."""
 
+    kind: ClassVar[Literal["source"]] = "source"
     app: str
     topic: Topic[Any, Any]
     source: Source[Any, Any]
     on_error: OnError
+
+    @property
+    def info(self) -> SourceInfo:
+        return self.source.info
 
     @property
     def name(self) -> str:
@@ -32,7 +37,7 @@ class DeclaredSource:
     @property
     def group(self) -> str:
         """Its consumer group, which elects the worker that reads it, and its transactional id."""
-        return f"{self.app}-{self.name}-source"
+        return f"{self.app}.{self.name}-source"
 
     @property
     def positions_topic(self) -> str:
@@ -46,6 +51,7 @@ class DeclaredSink:
     owns_topic: the topic exists only for the sink, which trims it.
     """
 
+    kind: ClassVar[Literal["sink"]] = "sink"
     app: str
     name: str
     topic: Topic[Any, Any]
@@ -55,14 +61,23 @@ class DeclaredSink:
     owns_topic: bool
 
     @property
+    def info(self) -> SinkInfo:
+        return self.sink.info
+
+    @property
     def group(self) -> str:
         """Its consumer group, which shares out the partitions and shows the lag."""
-        return sink_group(self.app, self.name)
+        return f"{self.app}.{self.name}-sink"
 
 
 DeclaredConnector = DeclaredSource | DeclaredSink
 
 
-def sink_group(app: str, name: str) -> str:
-    """The name of a sink's group, and of its own topic if it has one."""
+def sink_topic(app: str, name: str) -> str:
+    """The name of a sink's own topic."""
     return f"{app}-{name}-sink"
+
+
+def is_connector_group(group: str) -> bool:
+    """Whether a group is named like a connector's."""
+    return "." in group and group.endswith(("-source", "-sink"))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
+from .connectors import DeclaredConnector
 from .names import repartition_topic
 from .nodes import (
     JoinInputNode,
@@ -31,6 +32,8 @@ def describe(topology: Topology) -> dict[str, Any]:
     "sinks": [topic], "stores": [name]}],
     "internal_topics": [{"name", "kind", "partitions_like": [topic], "config"}],
     "stores": [{"name", "kind", "changelog", "key", "value", "window", "sub_topology"}]}`.
+    An app with sources or sinks also has `"connectors": [{"name", "kind", "description", "guarantee",
+    "topic"}]`.
 
     `inputs` of a step are names of steps or of topics. `may_write_more`: it passes a topic to
     `ctx.send` that its source code does not show.
@@ -48,6 +51,21 @@ def describe(topology: Topology) -> dict[str, Any]:
             for topic in topology.internal_topics
         ],
         "stores": [_store(topology, sub, node) for sub, node in topology.stores()],
+        **(
+            {"connectors": list(map(_connector, topology.connectors))}
+            if topology.connectors
+            else {}
+        ),
+    }
+
+
+def _connector(connector: DeclaredConnector) -> dict[str, Any]:
+    return {
+        "name": connector.name,
+        "kind": connector.kind,
+        "description": connector.info.description,
+        "guarantee": connector.info.guarantee,
+        "topic": connector.topic.name,
     }
 
 

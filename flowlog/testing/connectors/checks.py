@@ -79,7 +79,7 @@ def check_source(
     source = source if isinstance(source, io.Source) else FunctionSource(source, {})
     app = App("check", partitions=PARTITIONS)
     decode = app.source(_TOPIC, TrappedSource(source)).value_serde.decode
-    run, found = _Run(records, kills, seed, timeout), []
+    run, found = _Run(records, kills, seed, timeout), list[int]()
     with run.rig(app, target, on_http) as (rig, stack):
         run.suffer(rig, feed, has_target=target is not None)
         cluster = Cluster(ClientSettings(rig.broker.bootstrap))

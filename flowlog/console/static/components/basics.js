@@ -8,7 +8,7 @@ const TONES = {
   good: ["stable", "running", "ok", "up", "in sync", "replayed", "CompleteCommit"],
   bad: ["dead", "down", "offline", "unreachable", "refused", "stopped", "hanging"],
   info: ["Ongoing", "waiting", "loading", "backfilling", "restoring", "moving"],
-  plain: ["empty", "Empty", "dropped", "skipped", "CompleteAbort", "no HTTP port"],
+  plain: ["empty", "Empty", "dropped", "skipped", "CompleteAbort", "no HTTP port", "standby", "finished"],
 };
 
 export function Icon({ name }) {

@@ -35,7 +35,7 @@ function Busiest({ activity }) {
 
 function Steps({ app }) {
   const { activity } = app;
-  if (activity.graph.topics.length === 0) return html`<${NoReport} app=${app} />`;
+  if (activity.graph.topics.length === 0) return activity.connectors.length === 0 && html`<${NoReport} app=${app} />`;
   const kinds = new Map(activity.graph.steps.map((step) => [step.name, step.kind]));
   const leftOut = (step) => Object.entries(step.outcomes).filter(([name]) => name !== "processed");
   const columns = [
@@ -132,6 +132,30 @@ const WORKER_COLUMNS = [
   { title: "Busy", number: true, cell: (worker) => html`<${Meter} share=${worker.busy_share} />` },
 ];
 
+const CONNECTOR_COLUMNS = [
+  {
+    title: "Connector",
+    grow: true,
+    cell: (one) =>
+      html`<b>${one.name}</b><p class="note">${one.description}</p>${one.error && html`<code class="preview">${one.error}</code>`}`,
+  },
+  { title: "Kind", optional: true, cell: (one) => html`<${Badge}>${one.kind}, ${words(one.guarantee)}<//>` },
+  { title: "State", cell: (one) => html`<${State} of=${one.state} />` },
+  { title: "Topic", optional: true, cell: (one) => html`<${Link} to=${["topics", one.topic]} />` },
+  { title: "Records", number: true, optional: true, cell: (one) => format.count(one.records) },
+  { title: "Rate", number: true, cell: (one) => format.rate(one.rate) },
+  { title: "Bad rows", number: true, optional: true, cell: (one) => format.count(one.skipped + one.dead_letters) },
+];
+
+function Connectors({ app }) {
+  const lag = (one) =>
+    one.group in app.sink_lags &&
+    html`<${Link} to=${["groups", one.group]}>${format.count(app.sink_lags[one.group])}<//>`;
+  const columns = [...CONNECTOR_COLUMNS, { title: "Lag", number: true, cell: lag }];
+  const rows = app.activity.connectors;
+  return rows.length > 0 && html`<${Card} title="Connectors"><${Table} columns=${columns} rows=${rows} /><//>`;
+}
+
 const ERROR_COLUMNS = [
   {
     title: "Time",
@@ -180,7 +204,7 @@ function App({ app, query }) {
       html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`
     }
     <${Tabs} path=${["apps", app.name]} current=${query.tab} tabs=${[
-      { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} />` },
+      { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} /><${Connectors} app=${app} />` },
       {
         id: "tasks",
         title: "Tasks",

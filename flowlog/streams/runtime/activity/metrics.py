@@ -10,6 +10,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import REGISTRY, Collector, CollectorRegistry
 
 from flowlog.streams.progress.waits import Reason
+from flowlog.streams.runtime.connectors.status import State
 
 from .report import TaskState, WorkerReport
 
@@ -82,6 +83,26 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
     yield "rollbacks", "Times that uncommitted work was done again.", (), {(): report.rollbacks}
     yield "rebalances", "Times that the group gave or took partitions.", (), {(): report.rebalances}
     yield "restored_records", "Changelog records of finished restores.", (), {(): report.restored}
+    yield (
+        "connector_records",
+        "Records that a source has committed or a sink has written (processed), and their bad rows.",
+        ("connector", "outcome"),
+        {
+            (one.name, outcome): count
+            for one in report.connectors
+            for outcome, count in (
+                ("processed", one.records),
+                ("skipped", one.skipped),
+                ("dead_letters", one.dead_letters),
+            )
+        },
+    )
+    yield (
+        "connector_retries",
+        "Times that a connector failed, and was opened again.",
+        ("connector",),
+        {(one.name,): one.retries for one in report.connectors},
+    )
 
 
 def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], Values]]:
@@ -95,6 +116,16 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         "Tasks whose results are not current, by what they wait for.",
         ("reason",),
         {(reason,): reasons[reason] for reason in WAIT_REASONS},
+    )
+    yield (
+        "connector_state",
+        "1 for a connector's state on this worker. A sink's lag is that of its group.",
+        ("connector", "kind", "group", "state"),
+        {
+            (one.name, one.kind, one.group, state): int(one.state == state)
+            for one in report.connectors
+            for state in get_args(State)
+        },
     )
     yield "restore_remaining_records", "Changelog records to restore.", (), {(): remaining}
     yield (

@@ -18,7 +18,10 @@ from flowlog.client.committed import committed_entries
 from flowlog.client.groups import GroupMember, list_groups
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.runtime.admin.inventory import members_of
+from flowlog.streams.runtime.connectors.status import worker_of
 from flowlog.streams.runtime.kafka.positions import TaskPosition, committed_positions
+from flowlog.streams.topology.connectors import is_connector_group
+from flowlog.streams.topology.names import name_and_version
 from flowlog.web.client import AccessError, open_request
 
 from .report import PATH, WorkerReport
@@ -41,13 +44,27 @@ def read_apps(cluster: Cluster, before: Iterable[AppActivity] = ()) -> list[AppA
 
 
 def find_apps(cluster: Cluster) -> list[str]:
-    """The groups in which a worker has committed. It takes one request for each group."""
+    """The groups in which a worker has committed, and the apps whose connectors run. It takes one request for each group."""
 
     def is_app(group: str) -> bool:
         entries = committed_entries(cluster, group)
         return any((entry.metadata or "").startswith(_OWN_COMMIT) for entry in entries)
 
-    return [one.group_id for one in list_groups(cluster) if is_app(one.group_id)]
+    groups = [one.group_id for one in list_groups(cluster)]
+    return list(dict.fromkeys([*filter(is_app, groups), *connector_workers(cluster, groups)]))
+
+
+def connector_workers(
+    cluster: Cluster, groups: Iterable[str], app: str = ""
+) -> dict[str, set[str]]:
+    """By app, the addresses of the workers that have connectors. With `app`, it asks only its groups."""
+    found: dict[str, set[str]] = {}
+    for group in groups:
+        if is_connector_group(group) and group.startswith(name_and_version(app)[0]):
+            for member in members_of(cluster, group):
+                if worker := worker_of(member.client_id):
+                    found.setdefault(worker[0], set()).add(worker[1])
+    return found
 
 
 def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> AppActivity:
@@ -58,7 +75,9 @@ def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> A
     """
     members = members_of(cluster, app)
     positions = committed_positions(cluster, app).values() if members else ()
-    return activity_of(app, members, positions, before, access=cluster.settings.http)
+    groups = (one.group_id for one in list_groups(cluster))
+    addresses = connector_workers(cluster, groups, app).get(app, ())
+    return activity_of(app, members, positions, before, addresses, access=cluster.settings.http)
 
 
 def activity_of(
@@ -76,7 +95,13 @@ def activity_of(
         answers = dict(
             zip(addresses, pool.map(partial(read_worker, access, app), addresses), strict=True)
         )
-    return summarize(app, [_worker(member, positions, answers) for member in members], before)
+    workers = [_worker(member, positions, answers) for member in members]
+    workers += [  # An app without steps has no group.
+        WorkerActivity("", "", address, "ok", report=answer)
+        for address, answer in answers.items()
+        if isinstance(answer, WorkerReport) and answer.connectors and not workers
+    ]
+    return summarize(app, workers, before)
 
 
 def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | str:

@@ -10,6 +10,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from flowlog.streams.runtime.connectors.status import ConnectorStatus
+
 PATH: Final = "/v1/activity"
 
 TaskState = Literal["running", "loading", "backfilling", "restoring"]
@@ -160,3 +162,4 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     standbys: int = 0
     standby_lag: int | None = 0
     errors: tuple[ErrorReport, ...] = ()
+    connectors: tuple[ConnectorStatus, ...] = ()

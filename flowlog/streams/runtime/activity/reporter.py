@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
+from flowlog.streams.runtime.connectors.status import ConnectorStatus
 from flowlog.streams.runtime.readiness import unready_reason
 from flowlog.streams.runtime.restoring.restorer import RestoreJob
 from flowlog.streams.runtime.session import Session
@@ -41,7 +42,7 @@ class Reporter:
         if self._sampler is not None:
             self._sampler.close()
 
-    def report(self, session: Session) -> WorkerReport:
+    def report(self, session: Session, connectors: Iterable[ConnectorStatus] = ()) -> WorkerReport:
         """Any thread may ask."""
         reason = unready_reason(session)  # First, because it may wait for the cluster.
         counters, standbys = session.tasks.counters, session.standbys
@@ -69,6 +70,7 @@ class Reporter:
             standbys=0 if standbys is None else len(standbys.offsets()),
             standby_lag=0 if standbys is None else standbys.lag(),
             errors=tuple(counters.last_errors()),
+            connectors=tuple(connectors),
         )
 
     def _graph(self, topology: Topology) -> Graph:

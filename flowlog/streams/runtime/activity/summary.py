@@ -8,12 +8,16 @@ from typing import Final, Literal
 
 from msgspec import Struct, structs
 
+from flowlog.streams.runtime.connectors.status import ConnectorStatus
+
 from .report import ErrorReport, Graph, StepReport, WorkerReport
 
 ERRORS_SHOWN: Final = 50
 NOTABLE_SHARE: Final = 0.02
 """A step with less of the time is never called the busiest."""
 ALWAYS_BUSY: Final = 0.9
+_STATES: Final = "standby", "finished", "running", "retrying", "failed"
+"""Of a connector's states on several workers, the last of these is shown."""
 
 WorkerStatus = Literal["ok", "no_http", "unreachable", "unknown"]
 
@@ -53,6 +57,12 @@ class StepActivity(Struct, frozen=True):
     record_s: float | None = None
 
 
+class ConnectorActivity(ConnectorStatus, kw_only=True):
+    """One connector, over all workers that answered. `rate`: records per second, or None."""
+
+    rate: float | None = None
+
+
 class AppActivity(Struct, frozen=True):
     """One app. Its tasks, commits and rebalances are in the workers' reports.
 
@@ -69,6 +79,7 @@ class AppActivity(Struct, frozen=True):
     topic_rates: dict[str, float] = {}
     busiest_step: str | None = None
     errors: tuple[ErrorReport, ...] = ()
+    connectors: tuple[ConnectorActivity, ...] = ()
 
 
 Span = tuple[WorkerReport, WorkerReport]
@@ -101,7 +112,27 @@ def summarize(
         topic_rates,
         busiest.name if busiest and (busiest.busy_share or 0.0) >= NOTABLE_SHARE else None,
         tuple(errors[:ERRORS_SHOWN]),
+        tuple(
+            _connector(name, reports, list(spans.values()))
+            for name in dict.fromkeys(one.name for report in reports for one in report.connectors)
+        ),
     )
+
+
+def _connector(
+    name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]
+) -> ConnectorActivity:
+    found = [one for report in reports for one in report.connectors if one.name == name]
+    fields = structs.asdict(max(found, key=lambda one: _STATES.index(one.state)))
+    for count in "records", "skipped", "dead_letters", "retries":
+        fields[count] = sum(getattr(one, count) for one in found)
+    rates = [
+        (new.records - old.records) / _length_s(span)
+        for span in spans
+        for old, new in zip(span[0].connectors, span[1].connectors, strict=True)
+        if new.name == name
+    ]
+    return ConnectorActivity(**fields, rate=sum(rates) if rates else None)
 
 
 def _load(step: StepActivity) -> tuple[float, float, float]:

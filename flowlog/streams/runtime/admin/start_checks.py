@@ -62,6 +62,24 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     for node, topic in _new_on_consumed_topics(topology, inventory):
         yield f"{node.name} is new, and lacks the records of {topic} that the app has already read"
 
+    yield from late_sinks(topology, inventory)
+
+
+def late_sinks(topology: Topology, inventory: Inventory) -> Iterator[str]:
+    """The new sinks of steps and tables, in an app that has already processed records."""
+    for sink in topology.connectors if inventory.positions else ():
+        if (
+            sink.kind == "sink"
+            and sink.owns_topic
+            and sink.topic.name not in inventory.partition_counts
+        ):
+            lacking = (
+                "the rows that its table has already, until they change"
+                if sink.is_table
+                else "the earlier results"
+            )
+            yield f"sink {sink.name} is new, and lacks {lacking}"
+
 
 def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
     """See `steps_moved_ahead`; the most in any partition."""

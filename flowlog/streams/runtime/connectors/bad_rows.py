@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
+from flowlog.client.errors import ClientError
 from flowlog.logs import shortened
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.protocols import BadRow
 from flowlog.streams.dead_letters import StepInput
 from flowlog.streams.errors import ProcessingError
@@ -17,6 +19,8 @@ from flowlog.streams.topology.names import dlq_topic
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
+NOT_THE_ROW: Final = RegistryError, ClientError
+"""What a serde raises when the schema registry or the cluster is to blame."""
 _MESSAGE_CHARACTERS: Final = 2_000
 _OBSTACLE: Final = "it failed in a connector, not in a step"
 

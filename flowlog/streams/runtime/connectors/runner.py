@@ -16,22 +16,25 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.logs import shortened
-from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.registry.errors import RegistryError
+from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
 from flowlog.streams.runtime.kafka.connector_member import ConnectorMember
 from flowlog.streams.runtime.ports import CommitRefusedError
 from flowlog.streams.runtime.tasks.failures import line_of_user
-from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink
+from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
 
+from .endpoint import Endpoint
 from .positions import prepare_positions
 from .sinking import run_sink
 from .sourcing import run_source
-from .status import ConnectorStatus
+from .status import ConnectorStatus, member_client_id
 from .turn import Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
 RETRY_PAUSE_S: Final = 0.2, 10.0
 """The first pause, which doubles up to the longest."""
+ASKED_PAUSE_MAX_S: Final = 3_600.0
 CLOSE_WAIT_S: Final = 10.0
 _ERROR_CHARACTERS: Final = 500
 _BUGS: Final = (
@@ -55,12 +58,18 @@ class Connectors:
         self._stop = threading.Event()
         self._threads = [_ConnectorThread(settings, one, self._stop) for one in declared]
         self._has_started = False
+        self.endpoints = [one.endpoint for one in self._threads if one.endpoint.path]
+        """What the worker's HTTP port has to serve."""
 
-    def follow(self, *, is_live: bool) -> None:
-        """Start them once the app's version is live. Raises the error of one that has failed."""
+    def follow(self, *, app: str, address: str, is_live: bool) -> None:
+        """Start them once the app's version is live. Raises the error of one that has failed.
+
+        `address`: of the worker's HTTP port, or "".
+        """
         if is_live and not self._has_started:
             self._has_started = True
             for thread in self._threads:
+                thread.client_id = member_client_id(app, address)
                 thread.start()
         for thread in self._threads:
             if thread.failure is not None:
@@ -87,6 +96,8 @@ class _ConnectorThread(threading.Thread):
         super().__init__(name=f"flowlog-{connector.name}", daemon=True)
         self.status = _new_status(connector)
         self.failure: FlowlogError | None = None
+        self.client_id = ""
+        self.endpoint = Endpoint(connector.info if isinstance(connector, DeclaredSource) else None)
         self._cluster = Cluster(settings)
         self._connector = connector
         self._stopping = stop
@@ -122,18 +133,18 @@ class _ConnectorThread(threading.Thread):
         elif isinstance(connector, DeclaredSink):
             run_sink(connector, turn, status)
         else:
-            run_source(connector, turn, status)
+            run_source(connector, turn, status, self.endpoint)
 
     def _join(self) -> ConnectorMember | None:
         connector, settings = self._connector, self._cluster.settings
         if self.status.state == "retrying":
             self._stopping.wait(RETRY_PAUSE_S[0])
         if isinstance(connector, DeclaredSink):
-            return ConnectorMember(settings, connector.group, connector.topic.name)
-        if connector.source.info.on_every_worker:
+            return ConnectorMember(settings, connector.group, connector.topic.name, self.client_id)
+        if connector.info.on_every_worker:
             return None
         prepare_positions(self._cluster, connector)
-        return ConnectorMember(settings, connector.group, connector.positions_topic)
+        return ConnectorMember(settings, connector.group, connector.positions_topic, self.client_id)
 
     def _note_error(self, error: Exception) -> None:
         """Raises FlowlogError if no retry would help."""
@@ -152,6 +163,8 @@ class _ConnectorThread(threading.Thread):
         before_s, self._failed_s = self._failed_s, time.monotonic()
         is_repeated = self._failed_s - before_s < 3 * longest_s
         self._pause_s = min(longest_s, 2 * self._pause_s) if is_repeated else first_s
+        if isinstance(error, RetryLaterError):
+            self._pause_s = min(ASKED_PAUSE_MAX_S, max(first_s, error.after_s))
         status.state, status.error = "retrying", _text(error)
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
@@ -167,20 +180,22 @@ class _ConnectorThread(threading.Thread):
 def _may_pass(error: FlowlogError) -> bool:
     if isinstance(error, ClientError):  # A new topic may be unknown to some broker.
         return is_transient(error) or error.code == TOPIC_NOT_FOUND
+    if isinstance(error, RegistryError):
+        return error.may_pass
     return isinstance(error, CommitRefusedError)
 
 
 def _text(error: Exception) -> str:
-    text = str(error) if isinstance(error, FlowlogError) else f"{type(error).__name__}: {error}"
+    is_plain = isinstance(error, FlowlogError | RetryLaterError)
+    text = str(error) if is_plain else f"{type(error).__name__}: {error}"
     return shortened(" ".join(text.split()), _ERROR_CHARACTERS)
 
 
 def _new_status(connector: DeclaredConnector) -> ConnectorStatus:
-    is_sink = isinstance(connector, DeclaredSink)
-    info = connector.sink.info if isinstance(connector, DeclaredSink) else connector.source.info
+    info = connector.info
     return ConnectorStatus(
         name=connector.name,
-        kind="sink" if is_sink else "source",
+        kind=connector.kind,
         description=info.description,
         guarantee=info.guarantee,
         topic=connector.topic.name,

@@ -25,7 +25,7 @@ from flowlog.streams.runtime.kafka.sender import KafkaSender
 from flowlog.streams.runtime.ports import CommitRefusedError, Committed, Output, Polled
 from flowlog.streams.topology.connectors import DeclaredSink
 
-from .bad_rows import set_aside
+from .bad_rows import NOT_THE_ROW, set_aside
 from .status import ConnectorStatus
 from .turn import POLL_S, Turn
 
@@ -148,7 +148,14 @@ class _SinkFeeder:
         """Offsets to commit."""
 
     def run(self) -> None:
-        turn, info, trim_s = self._turn, self._sink.sink.info, time.monotonic() + TRIM_S
+        try:
+            self._write_until_over()
+        finally:  # A target without offsets must not get again what it took before a failure.
+            if not self._turn.is_revoked:
+                self._commit()
+
+    def _write_until_over(self) -> None:
+        turn, info, trim_s = self._turn, self._sink.info, time.monotonic() + TRIM_S
         while not turn.is_over:
             polled = self._member.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
             if turn.is_revoked:
@@ -160,13 +167,13 @@ class _SinkFeeder:
                 is_due = now_s - one.since_s >= info.batch_s or turn.stop.is_set()
                 if is_full or is_due or len(one.messages) >= info.batch_records:
                     self._write(partition, self._waiting.pop(partition).messages)
+            self._note_ends()
             self._commit()
             if self._sink.owns_topic and now_s > trim_s:
                 trim_s = now_s + TRIM_S
                 self._trim()
         for partition, one in self._waiting.items():
             self._write(partition, one.messages)
-        self._commit()
 
     def _take(self, polled: Polled, now_s: float) -> None:
         for (_, partition), messages in polled.batches.items():
@@ -177,7 +184,7 @@ class _SinkFeeder:
 
     def _write(self, partition: int, messages: Sequence[Any]) -> None:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
-        topic, limit = self._sink.topic, self._sink.sink.info.batch_records
+        topic, limit = self._sink.topic, self._sink.info.batch_records
         decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
         rows: list[SinkRow] = []
         begin = 0
@@ -186,6 +193,8 @@ class _SinkFeeder:
             try:
                 key = None if key is None else decode_key(key)
                 value = None if value is None else decode(value)
+            except NOT_THE_ROW:
+                raise
             except Exception as error:  # A serde may raise anything on invalid input.
                 self._write_rows(partition, rows, messages[begin:at])
                 self._set_aside(partition, message, error)
@@ -233,11 +242,14 @@ class _SinkFeeder:
         self._status.records += len(rows)
         self._status.state, self._status.error = "running", ""
 
-    def _commit(self) -> None:
-        """Tell the group how far the target is, markers included, so that its lag reaches zero."""
+    def _note_ends(self) -> None:
+        """Count the markers at the end of a written partition as done, so that its lag reaches zero."""
         for partition in self._ends.keys() - self._waiting.keys():
             self._done[partition] = max(self._ends.pop(partition), self._stored.get(partition, 0))
             self._status.state, self._status.error = "running", ""
+
+    def _commit(self) -> None:
+        """Tell the group how far the target is."""
         if self._done:
             name, stored = self._sink.topic.name, self._stored
             done = [Committed(name, p, at, str(stored.get(p, ""))) for p, at in self._done.items()]

@@ -5,42 +5,60 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from math import inf
 from typing import Any, Final
 
+from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import BadRow, Chunk, SourceRun
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.runtime.kafka.sender import TransactionalSender
+from flowlog.streams.runtime.kafka.sender import KafkaSender, TransactionalSender
 from flowlog.streams.runtime.ports import CommitRefusedError, Output
 from flowlog.streams.runtime.tasks.outputs import OutRow
+from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.connectors import DeclaredSource
 
-from .bad_rows import set_aside
+from .bad_rows import NOT_THE_ROW, set_aside
+from .endpoint import Endpoint
 from .positions import Positions
 from .status import ConnectorStatus
 from .turn import Turn
 
 BACKLOG_COMMIT_S: Final = 0.5
 _SHOWN_CHARACTERS: Final = 100
+_ROW_ERRORS: Final = FlowlogError, TypeError, ValueError, OverflowError
 
 
-def run_source(source: DeclaredSource, turn: Turn, status: ConnectorStatus) -> None:
-    """Read until the turn is over.
-
-    All workers use one transactional id for a source, so a new reader fences the last one, whatever
-    the group thinks.
-    """
-    shared_id = "" if source.source.info.on_every_worker else source.group
-    settings, is_stopping = turn.cluster.settings, turn.stop.is_set
-    output = TransactionalSender(
-        settings, source.group, is_stopping=is_stopping, fixed_id=shared_id
-    )
-    with closing(output):
-        _SourceWriter(source, turn, output, status).run()
+def run_source(
+    source: DeclaredSource, turn: Turn, status: ConnectorStatus, endpoint: Endpoint
+) -> None:
+    """Read until the turn is over."""
+    with closing(_open_output(source, turn)) as output:
+        while not turn.is_over:
+            try:
+                _SourceWriter(source, turn, output, status).run(endpoint)
+                break
+            except CommitRefusedError:
+                if not output.has_met_limit:
+                    raise
+                output.roll_back()  # Only this sender knows which rows the topic rejects.
     if not turn.is_over:
         status.state = "finished"
         turn.wait(inf)
+
+
+def _open_output(source: DeclaredSource, turn: Turn) -> KafkaSender:
+    """One transactional id for all workers: a new reader fences the last, whatever the group thinks.
+
+    A source on every worker has none. Nobody would end a dead worker's open transaction.
+    """
+    settings = turn.cluster.settings
+    if source.info.on_every_worker:
+        return KafkaSender(settings)
+    return TransactionalSender(
+        settings, source.group, is_stopping=turn.stop.is_set, fixed_id=source.group
+    )
 
 
 class _SourceWriter:
@@ -57,14 +75,21 @@ class _SourceWriter:
         self._record_count = self._bad_count = 0
         self._callbacks: list[Callable[[], None]] = []
 
-    def run(self) -> None:
+    def run(self, endpoint: Endpoint) -> None:
         source, turn = self._source, self._turn
         positions = {}
-        if not source.source.info.on_every_worker:
+        if not source.info.on_every_worker:
             claim, self._opened_s = self._positions.claim(), time.monotonic()
             self._commit()
             positions = self._positions.read_until(claim)
-        run = SourceRun(app=source.app, name=source.name, positions=positions, wait=turn.wait)
+        run = SourceRun(
+            app=source.app,
+            name=source.name,
+            positions=positions,
+            wait=turn.wait,
+            serde=source.topic.value_serde,
+            serve=endpoint.serve,
+        )
         with closing(source.source.read(run)) as chunks:
             for chunk in chunks:
                 self._send(chunk)
@@ -87,7 +112,12 @@ class _SourceWriter:
         bad_rows = list(chunk.bad_rows)
         rows = self._encoded(chunk, bad_rows)
         refused = self._output.send(self._source.name, rows)
-        bad_rows += [BadRow(error, _place(chunk, row[0]), row[1], row[0]) for error, row in refused]
+        for error, row in refused:
+            if not isinstance(
+                error, _ROW_ERRORS
+            ):  # such as a topic that a broker does not know yet
+                raise CommitRefusedError(str(error))
+            bad_rows.append(BadRow(error, _place(chunk, row[0]), row[1], row[0]))
         for bad in bad_rows:
             set_aside(self._source, bad, self._output)
         self._positions.send(chunk.positions)
@@ -96,7 +126,8 @@ class _SourceWriter:
 
     def _encoded(self, chunk: Chunk[Any, Any], bad_rows: list[BadRow]) -> list[OutRow]:
         topic, now_ms = self._source.topic, time.time_ns() // 1_000_000
-        encode, encode_key = topic.value_serde.encode, topic.key_serde_or_text.encode
+        encode = _encoder(self._source, topic.value_serde, "value")
+        encode_key = _encoder(self._source, topic.key_serde_or_text, "key")
         rows: list[OutRow] = []
         for record in chunk.records:
             key = None
@@ -109,6 +140,8 @@ class _SourceWriter:
                 encoded = None if value is None or value is Tombstone else encode(value)
                 at_ms = now_ms if record.timestamp_ms is None else record.timestamp_ms
                 rows.append((key, encoded, at_ms, record.headers, None))
+            except NOT_THE_ROW:
+                raise
             except Exception as error:  # A serde may raise anything on a value of another type.
                 value = record.value if type(record) is Rec else record
                 bad_rows.append(BadRow(error, _place(chunk, key), ascii(value).encode(), key))
@@ -128,6 +161,14 @@ class _SourceWriter:
         callbacks, self._callbacks = self._callbacks, []
         for callback in callbacks:
             callback()
+
+
+def _encoder(source: DeclaredSource, serde: Serde[Any], what: str) -> Callable[[Any], bytes]:
+    from flowlog.streams.connection.sending import encode_checked
+
+    if source.info.checks_values:
+        return serde.encode
+    return partial(encode_checked, serde, what=what, topic=source.name)
 
 
 def _place(chunk: Chunk[Any, Any], key: bytes | None) -> str:

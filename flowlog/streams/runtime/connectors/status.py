@@ -30,3 +30,16 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     dead_letters: int = 0
     retries: int = 0
     error: str = ""
+
+
+def member_client_id(app: str, address: str) -> str:
+    """For a connector's group. Tools find a worker by it that has no tasks, and so no commits."""
+    return f"flowlog@{app}@{address}"
+
+
+def worker_of(client_id: str) -> tuple[str, str] | None:
+    """The app and the address in a `member_client_id`."""
+    match client_id.split("@"):
+        case "flowlog", app, address:
+            return app, address
+    return None

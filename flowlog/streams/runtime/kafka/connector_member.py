@@ -42,13 +42,13 @@ _FIXED: Final = {
 class ConnectorMember:
     """Reads nothing until `read_from`, and stops reading at each rebalance. One thread uses it."""
 
-    def __init__(self, settings: ClientSettings, group: str, topic: str) -> None:
+    def __init__(self, settings: ClientSettings, group: str, topic: str, client_id: str) -> None:
         from confluent_kafka import Consumer
 
         self.partitions: Sequence[int] = ()
         self.rebalance_count = 0
         self._topic = topic
-        config = settings.librdkafka({**_DEFAULTS, "group.id": group})
+        config = settings.librdkafka({**_DEFAULTS, "group.id": group, "client.id": client_id})
         config.pop("group.remote.assignor", None)
         consumer = new_client(Consumer, {**config, **_FIXED, "group.id": group})
         self.consumer = WatchedConsumer(consumer, group_wait_s=POLL_INTERVAL_MS / 1000)

@@ -214,7 +214,7 @@ class KafkaSender:
         if not self._flush(give_up):
             return False
         while True:
-            problem = self._commit_offsets(offsets, member.consumer)
+            problem = self._commit_offsets(offsets, member.consumer) if offsets else None
             if problem is None:
                 return True
             self._note_refusal(problem)
@@ -229,6 +229,11 @@ class KafkaSender:
         """Discard the rows sent since the last commit, as far as possible."""
         self._drop_queued()
         self._forget_errors()
+
+    @property
+    def has_met_limit(self) -> bool:
+        """Whether a topic has rejected rows. After `roll_back`, `send` returns such rows."""
+        return bool(self._refusing)
 
     def end_transaction_of(self, transactional_id: str) -> None:
         end_transaction_of(self._settings, transactional_id)
@@ -263,8 +268,6 @@ class KafkaSender:
     def _commit_offsets(self, offsets: Sequence[Committed], consumer: Any) -> Any:
         from confluent_kafka import KafkaException
 
-        if not offsets:
-            return None
         self._throttle.wait()
         try:
             committed = consumer.commit(offsets=to_client(offsets), asynchronous=False)

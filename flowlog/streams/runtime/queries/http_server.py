@@ -53,6 +53,8 @@ class HttpServer:
 
     def start(self) -> str:
         """Serve; return HOST:PORT, after `https://` with TLS."""
+        from starlette.routing import Route
+
         from flowlog.streams.connection.events import ChangeEvents
 
         from .http_routes import build_asgi
@@ -61,7 +63,9 @@ class HttpServer:
         routes = build_asgi(self._worker, self._tables, self._events)
         if self._console is not None:
             routes.router.default = self._console
-        self._server.start(routes)
+        endpoints = self._worker.connectors.endpoints
+        routes.router.routes[:0] = [Route(one.path, one) for one in endpoints]
+        self._server.start(routes, open_paths=[one.path for one in endpoints if one.is_open])
         return self._address
 
     def stop(self) -> None:
