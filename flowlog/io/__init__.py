@@ -5,6 +5,8 @@ Each module imports its libraries only when its connector is made, so importing 
 
 from flowlog.io.http_sink import http as http
 from flowlog.io.mqtt_source import mqtt as mqtt
+from flowlog.io.postgres_source import postgres as postgres
+from flowlog.io.sql_sink import sql as sql
 from flowlog.io.webhook_source import webhook as webhook
 from flowlog.streams.connectors.protocols import BadRow as BadRow
 from flowlog.streams.connectors.protocols import BadRowError as BadRowError
