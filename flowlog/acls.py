@@ -7,10 +7,12 @@ apache/kafka; KIP-290 for prefixes.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from ipaddress import IPv6Address, ip_address
-from typing import Final, NamedTuple
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 ANY: Final = 1
 """In a filter, it matches every resource type, pattern type, operation or permission."""
@@ -182,22 +184,52 @@ class Verdict(NamedTuple):
         return self.acl.permission_type == Permission.ALLOW
 
 
+_FIELDS: Final = attrgetter(*Acl._fields)
+
+
+def acl_of(row: Any) -> Acl:
+    """The entry in a metadata record or in a row of a DeleteAcls response."""
+    return Acl._make(_FIELDS(row))
+
+
 _ByPrincipal = dict[str, list[tuple[str, Acl]]]
 """The entries of one pattern, each with its canonical host."""
 
 
-class AclIndex:
-    """A fixed set of entries. A decision takes one lookup for each length that a prefix has."""
+def _pattern_of(acl: Acl) -> tuple[int, int, str]:
+    return acl.resource_type, acl.pattern_type, acl.resource_name
 
-    def __init__(self, acls: Iterable[Acl]) -> None:
+
+class AclIndex:
+    """Entries by pattern and principal. A decision takes one lookup for each length that a prefix has."""
+
+    def __init__(self, acls: Iterable[Acl] = ()) -> None:
         self._patterns: dict[tuple[int, int, str], _ByPrincipal] = {}
-        self._prefix_lengths: set[int] = set()
+        self._prefix_lengths: Counter[int] = Counter()
         for acl in acls:
-            key = acl.resource_type, acl.pattern_type, acl.resource_name
-            entries = self._patterns.setdefault(key, {}).setdefault(acl.principal, [])
-            entries.append((canonical_host(acl.host), acl))
-            if acl.pattern_type == Pattern.PREFIXED:
-                self._prefix_lengths.add(len(acl.resource_name))
+            self.add(acl)
+
+    def __contains__(self, acl: Acl) -> bool:
+        entries = self._patterns.get(_pattern_of(acl), {}).get(acl.principal, ())
+        return (canonical_host(acl.host), acl) in entries
+
+    def add(self, acl: Acl) -> None:
+        """An entry that is added twice stays until it is removed twice."""
+        entries = self._patterns.setdefault(_pattern_of(acl), {}).setdefault(acl.principal, [])
+        entries.append((canonical_host(acl.host), acl))
+        if acl.pattern_type == Pattern.PREFIXED:
+            self._prefix_lengths[len(acl.resource_name)] += 1
+
+    def remove(self, acl: Acl) -> None:
+        """Remove an entry that was added. A pattern without entries must not count as covering."""
+        by_principal = self._patterns[_pattern_of(acl)]
+        by_principal[acl.principal].remove((canonical_host(acl.host), acl))
+        if not by_principal[acl.principal]:
+            del by_principal[acl.principal]
+        if not by_principal:
+            del self._patterns[_pattern_of(acl)]
+        if acl.pattern_type == Pattern.PREFIXED:
+            self._prefix_lengths -= Counter([len(acl.resource_name)])
 
     def decide(
         self, operation: Operation, resource: Resource, name: str, *, principal: str, host: str

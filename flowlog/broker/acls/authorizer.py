@@ -11,14 +11,13 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.acls import AclIndex, Operation, Resource, canonical_host
+from flowlog.acls import Operation, Resource, canonical_host
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 
 from .audit import Audit
-from .entries import acl_of
 
 CACHED_MAX: Final = 1024
 CACHED_NAME_MAX: Final = 249
@@ -41,8 +40,6 @@ class Authorizer:
         self.is_loaded = is_loaded
         self.super_users = frozenset(map(str.strip, config.string("super.users").split(";"))) - {""}
         self.allows_if_no_entries = config.boolean("allow.everyone.if.no.acl.found")
-        self._index = AclIndex(())
-        self._version = -1
 
     @classmethod
     def if_configured(
@@ -50,14 +47,6 @@ class Authorizer:
     ) -> Authorizer | None:
         is_configured = config.string("authorizer.class.name")
         return cls(config, image, clock, is_loaded) if is_configured else None
-
-    @property
-    def index(self) -> AclIndex:
-        """The current entries."""
-        if self._version != self.image.access_control_version:
-            self._version = self.image.access_control_version
-            self._index = AclIndex(map(acl_of, self.image.access_control.values()))
-        return self._index
 
 
 class Rights:
@@ -107,7 +96,7 @@ class Rights:
 
     def may_any(self, operation: Operation, resource: Resource) -> bool:
         """Whether it is allowed on at least one resource of the type, existing or not."""
-        names = self._authorizer.index.sample_names(resource, self.principal)
+        names = self._image.acl_index.sample_names(resource, self.principal)
         return any(self.may(operation, resource, name) for name in names)
 
     def may_describe_topic(self, name: str) -> bool:
@@ -134,7 +123,7 @@ class Rights:
             raise KafkaError(error)
 
     def _decide(self, operation: Operation, resource: Resource, name: str) -> bool:
-        verdict = self._authorizer.index.decide(
+        verdict = self._image.acl_index.decide(
             operation, resource, name, principal=self.principal, host=self.host
         )
         return verdict.allows(if_no_entries=self._authorizer.allows_if_no_entries)

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 from uuid import UUID, uuid4
 
 from kio.schema.errors import ErrorCode
@@ -23,6 +22,7 @@ from flowlog.acls import (
     Pattern,
     Permission,
     Resource,
+    acl_of,
 )
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage
@@ -37,12 +37,6 @@ DELETED_MAX: Final = 10_000
 """Entries that one request may delete: they are written as one batch."""
 TEXT_BYTES_MAX: Final = 2**15 - 1
 """Longer text does not fit in the responses of older versions."""
-_FIELDS: Final = attrgetter(*Acl._fields)
-
-
-def acl_of(row: Any) -> Acl:
-    """The entry in a metadata record or in a row of a DeleteAcls response."""
-    return Acl._make(_FIELDS(row))
 
 
 def find(image: MetadataImage, wanted: AclFilter) -> dict[UUID, Acl]:
@@ -60,7 +54,7 @@ async def create(controller: Controller, acls: Sequence[Acl]) -> list[KafkaError
     errors = list(map(_creation_error, acls))
 
     def decide(image: MetadataImage) -> list[MetadataRecord]:
-        existing = set(map(acl_of, image.access_control.values()))
+        existing = image.acl_index
         valid = dict.fromkeys(acl for acl, error in zip(acls, errors, strict=True) if error is None)
         return [AccessControlEntryRecord(uuid4(), *acl) for acl in valid if acl not in existing]
 

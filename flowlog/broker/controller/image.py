@@ -14,6 +14,7 @@ from enum import IntEnum
 from typing import Final, TypeVar
 from uuid import UUID
 
+from flowlog.acls import AclIndex, acl_of
 from flowlog.errors import StorageError
 
 from .records import (
@@ -177,6 +178,8 @@ class MetadataImage:
         """The one feature whose level comes from a control record."""
         self.quotas: dict[Entity, dict[str, float]] = {}
         self.access_control: dict[UUID, AccessControlEntryRecord] = {}
+        self.acl_index = AclIndex()
+        """The entries of `access_control`, for decisions."""
         self.access_control_version = 0
         """Grows with each change of `access_control`."""
         self.scram_credentials: dict[tuple[str, int], UserScramCredentialRecord] = {}
@@ -316,11 +319,9 @@ class MetadataImage:
             case RegisterControllerRecord():
                 self.controllers[record.controller_id] = record
             case AccessControlEntryRecord():
-                self.access_control[record.id] = record
-                self.access_control_version += 1
+                self._put_acl(record.id, record)
             case RemoveAccessControlEntryRecord():
-                self.access_control.pop(record.id, None)
-                self.access_control_version += 1
+                self._put_acl(record.id, None)
             case UserScramCredentialRecord():
                 self.scram_credentials[record.name, record.mechanism] = record
             case RemoveUserScramCredentialRecord():
@@ -430,6 +431,15 @@ class MetadataImage:
         _put(settings, record.name, record.value)
         if not settings:
             del self._configs[key]
+
+    def _put_acl(self, acl_id: UUID, record: AccessControlEntryRecord | None) -> None:
+        """Catching up from a snapshot repeats entries that are there."""
+        if (before := self.access_control.pop(acl_id, None)) is not None:
+            self.acl_index.remove(acl_of(before))
+        if record is not None:
+            self.access_control[acl_id] = record
+            self.acl_index.add(acl_of(record))
+        self.access_control_version += 1
 
     def _apply_quota(self, record: ClientQuotaRecord) -> None:
         entity = tuple(sorted(record.entity, key=lambda part: part[0]))

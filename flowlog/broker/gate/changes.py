@@ -11,8 +11,7 @@ from typing import Any, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.acls import CLUSTER_NAME, Operation, Resource
-from flowlog.broker.acls.entries import acl_of
+from flowlog.acls import CLUSTER_NAME, Operation, Resource, acl_of
 from flowlog.broker.handlers.create_acls import requested_acl
 from flowlog.broker.handlers.metadata import topics_to_create
 

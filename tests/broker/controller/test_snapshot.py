@@ -112,6 +112,7 @@ def facts(image: MetadataImage) -> dict[str, object]:
     offsets = [broker.offset for broker in image.brokers.values()]
     assert all(offset < image.offset for offset in offsets), offsets
     said = {**vars(image), "brokers": list(image_records(image))}
+    said["acl_index"] = vars(image.acl_index)
     assert said.keys() >= {"_configs", "quotas", "access_control"}
     return said
 

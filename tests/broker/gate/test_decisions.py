@@ -9,14 +9,17 @@ from uuid import uuid4
 
 import pytest
 
-from flowlog.acls import MATCH, Acl, AclFilter, Pattern, Permission
+from flowlog.acls import MATCH, Acl, AclFilter, AclIndex, Pattern, Permission, acl_of
 from flowlog.acls import Operation as Op
 from flowlog.acls import Resource as On
 from flowlog.broker.acls import audit
 from flowlog.broker.acls.authorizer import CACHED_MAX, Authorizer, Rights
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage
-from flowlog.broker.controller.records import AccessControlEntryRecord
+from flowlog.broker.controller.records import (
+    AccessControlEntryRecord,
+    RemoveAccessControlEntryRecord,
+)
 from flowlog.errors import ConfigError, KafkaError
 from flowlog.logs import LineFormatter, LogHandler
 from flowlog.testing.clock import ManualClock
@@ -35,6 +38,25 @@ def rights(*acls, user="alice", host="10.0.0.1", is_open=False, is_loaded=True):
     config = BrokerConfig.from_properties(settings)
     authorizer = Authorizer(config, image, ManualClock(), lambda: is_loaded)
     return Rights(authorizer, principal=f"User:{user}", host=host)
+
+
+def test_an_index_that_follows_changes_equals_one_built_anew():
+    def contents(index):
+        patterns = index._patterns.items()
+        entries = {key: {user: sorted(rows) for user, rows in one.items()} for key, one in patterns}
+        return entries, dict(index._prefix_lengths)
+
+    draw, image = random.Random(1), MetadataImage()
+    ids = [uuid4() for _ in range(8)]
+    for _ in range(500):
+        acl = allow(draw.choice("ab"), Op.READ, On.TOPIC, draw.choice(["x", "x-", "y-", "xy-"]))
+        if draw.random() < 0.5:
+            image.apply(AccessControlEntryRecord(draw.choice(ids), *acl))
+        else:
+            image.apply(RemoveAccessControlEntryRecord(draw.choice(ids)))
+        acls = list(map(acl_of, image.access_control.values()))
+        assert contents(image.acl_index) == contents(AclIndex(acls))
+        assert (acl in image.acl_index) == (acl in acls)
 
 
 def plain_decision(acls, operation, name, is_open):
