@@ -462,6 +462,10 @@ class Connection(asyncio.BufferedProtocol):
             memory.change(size - before)  # It may be this connection's turn now.
         if self._frames.announced_bytes < COUNTED_BYTES_MIN:
             return True
+        if self._mute_timer is not None:  # Others must not wait behind it for memory.
+            self._arriving_since_ms, self._needs_room = 0, False
+            memory.leave(self._on_room)
+            return False
         self._arrived_ms = self._services.clock.monotonic_ms()
         self._arriving_since_ms = self._arriving_since_ms or self._arrived_ms
         self._needs_room = self._needs_room or not memory.may_keep_sending(self._on_room)

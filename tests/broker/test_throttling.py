@@ -148,6 +148,20 @@ async def test_a_muted_connection_closes_when_the_broker_stops(server, admin, al
     await until(lambda: not server._connections)
 
 
+async def test_a_muted_client_keeps_nobody_waiting_for_memory(world, tmp_path):
+    server = await world.start(tmp_path, **OPEN, **{"queued.max.request.bytes": "70000"})
+    admin, alice = await world.connect(server), await world.connect(server, "alice")
+    await admin.create_topics("orders")
+    await set_quota(admin, producer_byte_rate=1)
+    await alice.ask("produce", 9, **produce(1000))
+    await alice.send(0, 9, request_of("produce", produce(80_000)))
+    await until_muted(server)
+    await alice.send_bytes(struct.pack(">i", 10**6) + bytes(1000))
+    await until(lambda: any(one._frames.announced_bytes for one in server._connections))
+    with anyio.fail_after(10):
+        assert (await admin.ask("produce", 9, **produce(500_000))).throttle_time_ms == 0
+
+
 async def test_a_quota_for_a_client_id_holds_for_that_id_alone(admin, alice):
     await set_quota(admin, "client-id", "app", producer_byte_rate=1)
     assert (await alice.ask("produce", 9, **produce(100))).throttle_time_ms == 0
@@ -180,7 +194,7 @@ async def test_parked_fetches_share_the_quota(world, server, admin, alice):
     assert answers == [(0, size * 10 - 10_000), (size, 0)]
 
 
-async def test_a_throttled_share_fetch_acquires_nothing(server, admin, alice):
+async def test_a_throttled_share_fetch_acquires_nothing(world, server, admin, alice):
     await set_quota(admin, consumer_byte_rate=100)
     member = {
         "group_id": "g",
@@ -207,6 +221,18 @@ async def test_a_throttled_share_fetch_acquires_nothing(server, admin, alice):
     await set_quota(admin, consumer_byte_rate=None)
     response = await alice.ask("share_fetch", **member, share_session_epoch=epoch + 1)
     assert response.responses[0].partitions[0].acquired_records[0].delivery_count == 1
+
+    # Another connection uses the quota up while this fetch waits.
+    await set_quota(admin, consumer_byte_rate=1000)
+    waiting = {**member, "share_session_epoch": epoch + 2, "max_wait_ms": 60_000, "min_bytes": 1}
+    await alice.send(78, 2, request_of("share_fetch", waiting))
+    await until(lambda: server.services.shares.sessions.find("g", "m").on_closed)
+    other = await world.connect(server, "alice")
+    while fetched_bytes(await other.ask("fetch", 12, **fetch())):
+        pass
+    await admin.ask("produce", 9, **produce(4000))
+    _, response = await alice.receive(78, 2)
+    assert (fetched_bytes(response), response.throttle_time_ms > 0) == (0, True)
 
 
 @pytest.mark.parametrize(

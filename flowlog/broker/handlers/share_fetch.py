@@ -10,6 +10,7 @@ Source: ShareFetchRequest.json in apache/kafka; KIP-932.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
@@ -107,8 +108,10 @@ async def _fetch(request: Any, context: RequestContext, session: ShareSession) -
 def _wanted(request: Any, context: RequestContext) -> WantedRecords:
     services = context.services
     max_bytes = min(request.max_bytes, services.fetch_max_bytes, services.read_max_bytes)
+    is_throttled = None
     if services.metadata.quotas:
         max_bytes = throttling.fetch_room(context, max_bytes) or 0
+        is_throttled = partial(throttling.is_fetch_throttled, context)
     return WantedRecords(
         max_wait_ms=min(request.max_wait_ms, services.fetch_max_wait_ms),
         min_bytes=request.min_bytes,
@@ -119,6 +122,7 @@ def _wanted(request: Any, context: RequestContext) -> WantedRecords:
         if request.share_acquire_mode == AcquireMode.RECORD_LIMIT
         else AcquireMode.BATCH_OPTIMIZED,
         rights=None if services.authorizer is None else context.rights,
+        is_throttled=is_throttled,
     )
 
 

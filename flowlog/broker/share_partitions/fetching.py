@@ -7,7 +7,7 @@ the partitions in turn, acquiring each one's records in the same step as the rea
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -47,6 +47,8 @@ class WantedRecords:
     mode: AcquireMode
     rights: Rights | None = None
     """Asked before each read; None without an authorizer."""
+    is_throttled: Callable[[], bool] | None = None
+    """Asked before each read; None without quotas."""
 
 
 @dataclass(slots=True)
@@ -87,6 +89,8 @@ class ShareFetch:
             return []
         while True:
             snapshot = await self._snapshot()
+            if self._wanted.is_throttled is not None and self._wanted.is_throttled():
+                return list(snapshot.rows.values())
             left_ms = self._deadline_ms - self._service.clock.monotonic_ms()
             is_last = (
                 min(left_ms, self._wanted.min_bytes) <= 0

@@ -84,14 +84,19 @@ def _mute_if_over(context: RequestContext, limit: Limit | None) -> None:
 # and a share consumer acquires no records that it does not get.
 
 
-def fetch_room(context: RequestContext, max_bytes: int) -> int | None:
-    """How many of `max_bytes` a fetch may read now; None if it is throttled."""
+def is_fetch_throttled(context: RequestContext) -> bool:
+    """Whether the client may read nothing now; it is then muted."""
     limits = limits_of(context)
     _mute_if_over(context, limits.get(REQUEST_TIME))
-    _mute_if_over(context, limit := limits.get(FETCHED_BYTES))
-    if muted_ms(context):
+    _mute_if_over(context, limits.get(FETCHED_BYTES))
+    return muted_ms(context) > 0
+
+
+def fetch_room(context: RequestContext, max_bytes: int) -> int | None:
+    """How many of `max_bytes` a fetch may read now; None if it is throttled."""
+    if is_fetch_throttled(context):
         return None
-    if limit is None:
+    if (limit := limits_of(context).get(FETCHED_BYTES)) is None:
         return max_bytes
     room_bytes = context.services.rate_limits.room(limit, context.services.clock.monotonic_ms())
     return min(max_bytes, max(room_bytes, 1))
