@@ -4,7 +4,9 @@ Each module imports its libraries only when its connector is made, so importing 
 """
 
 from flowlog.io.http_sink import http as http
+from flowlog.io.iceberg_sink import iceberg as iceberg
 from flowlog.io.mqtt_source import mqtt as mqtt
+from flowlog.io.parquet_sink import parquet as parquet
 from flowlog.io.postgres_source import postgres as postgres
 from flowlog.io.sql_sink import sql as sql
 from flowlog.io.webhook_source import webhook as webhook
