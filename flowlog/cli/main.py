@@ -17,7 +17,7 @@ from .exits import ExitCode, close_standard_output, exit_code, first_cause, repo
 COMMANDS: Final = {
     "dev": (
         "flowlog.cli.dev",
-        "Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.",
+        "Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.",
     ),
     "demo": (
         "flowlog.cli.demo",

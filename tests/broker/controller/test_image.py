@@ -177,7 +177,8 @@ def test_a_broker_lives_once_it_is_unfenced(image: MetadataImage) -> None:
     assert image.live_brokers() == []
     image.apply(BrokerRegistrationChangeRecord(1, 0, fenced=-1))
     [broker] = image.live_brokers()
-    assert (broker.host, broker.port, broker.offset) == ("::1", 9092, 2)
+    first = next(iter(broker.endpoints.values()))
+    assert (first.host, first.port, broker.offset) == ("::1", 9092, 2)
     assert broker.endpoints["INTERNAL"].port == 9093
     assert broker.directories == (UUID(int=300),)
     image.apply(BrokerRegistrationChangeRecord(1, 0, in_controlled_shutdown=1))
