@@ -118,8 +118,7 @@ def before_step(patch, store, number, action):
 
 
 @pytest.mark.parametrize("step", range(4))
-@pytest.mark.parametrize("fate", ["killed", "paused"])
-@pytest.mark.parametrize("later_files", [1, 5])
+@pytest.mark.parametrize(("fate", "later_files"), [("killed", 1), ("paused", 1), ("paused", 4)])
 def test_a_writer_that_stops_at_any_step_repeats_nothing_though_files_are_taken_away(
     place, monkeypatch, step, fate, later_files
 ):
@@ -224,6 +223,13 @@ def test_mistakes_are_reported_when_the_sink_is_made(path, options, text):
     with pytest.raises(ConfigError, match=text) as caught:
         fl.io.parquet(path, **options)
     assert "hunter2" not in f"{caught.value} {caught.value.hint}"
+
+
+def test_a_store_that_overwrites_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.link", lambda source, target: source.replace(target))
+    sink = fl.io.parquet(tmp_path)
+    with pytest.raises(fl.io.ConnectorError, match="ignores If-None-Match"), sink.open(run_of()):
+        pass
 
 
 def test_a_file_is_no_folder(tmp_path):

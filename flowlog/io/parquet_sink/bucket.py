@@ -14,7 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from flowlog.streams.connectors.protocols import ConnectorError
 
 _CONFIG: Final = Config(
-    connect_timeout=10, read_timeout=60, retries={"mode": "standard", "total_max_attempts": 2}
+    connect_timeout=10, read_timeout=20, retries={"mode": "standard", "total_max_attempts": 2}
 )
 _CREDENTIALS: Final = "check the credentials"
 _HINTS: Final = {
