@@ -90,7 +90,9 @@ class PostgresSource:
     @property
     def info(self) -> SourceInfo:
         description = f"{self.table} in {self.url}"
-        return SourceInfo(description=description, value=self.value_type, key=self.key_type)
+        return SourceInfo(
+            description=description, value=self.value_type, key=self.key_type, has_snapshot=True
+        )
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
         from .reading import read_table

@@ -55,7 +55,6 @@ class Progress(msgspec.Struct):
     open_count: int = 0
     ranges: list[Range] = []
     overlap_lsn: int = 0
-    is_copied: bool = False
 
     def positions(self) -> dict[str, object]:
         """A copy, for a chunk."""

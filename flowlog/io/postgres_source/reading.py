@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flowlog.io.columns import fields_of
-from flowlog.streams.connectors.protocols import Chunk, ConnectorError, SourceRun
+from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError, SourceRun
 
 from . import catalog, snapshot
 from .connection import Chunks, Command, Connection, connect, one_row, translated
@@ -63,7 +63,7 @@ class _Reader:
         progress = msgspec.convert(positions["progress"], Progress)
         self._check_table(origin, system_id)
         catalog.check_slot(connection, self._slot, progress.lsn)
-        if not progress.is_copied:
+        if SNAPSHOT_POSITION not in positions:
             yield from snapshot.copy_rows(connection, self._table, self._maker, progress)
         with connect(self._source.url, replication="database") as replication:
             yield from self._follow(replication, origin, progress)

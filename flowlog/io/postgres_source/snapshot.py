@@ -14,7 +14,7 @@ from typing import Final
 from psycopg import RawCursor
 from psycopg.sql import Identifier, Literal
 
-from flowlog.streams.connectors.protocols import Chunk
+from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk
 
 from .catalog import Column, Table
 from .connection import WAIT_S, Chunks, Command, Connection, one_row
@@ -62,8 +62,8 @@ def copy_rows(
         yield Chunk(records, progress.positions(), bad_rows, has_more=True)
     yield from command.wait_for_result()
     connection.execute("COMMIT")
-    progress.is_copied = True
-    yield Chunk(positions=progress.positions())
+    yield Chunk()  # Whoever sees the next commit also sees all rows.
+    yield Chunk(positions={SNAPSHOT_POSITION: True, **progress.positions()})
 
 
 def up_to_key(

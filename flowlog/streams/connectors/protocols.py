@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Generic, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.records import Headers, Rec
@@ -18,6 +18,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 Guarantee = Literal["exactly_once", "at_least_once"]
+SNAPSHOT_POSITION: Final = "snapshot"
 
 
 class ConnectorError(FlowlogError):
@@ -43,12 +44,15 @@ class SourceInfo:
 
     description: for logs and the console, such as a path. It must hold no password.
     value, key: as for `app.topic`.
+    has_snapshot: it begins with the rows that exist, and once those are committed it sets the position
+        "snapshot". If the app makes a table of it, the steps wait for that.
     on_every_worker: each worker reads it, and it has no positions. Otherwise one worker does.
     """
 
     description: str
     value: Any
     key: Any = None
+    has_snapshot: bool = False
     guarantee: Guarantee = "exactly_once"
     on_every_worker: bool = False
 

@@ -24,6 +24,8 @@ def unready_reason(session: Session) -> str | None:
         return STUCK
     if reason := session.links.guard.query_refusal_reason():
         return reason
+    if not session.has_joined:
+        return "the sources of tables are taking their snapshots"
     if not session.links.input.is_assigned and not _is_spare(session):
         return "no partitions yet"
     if tasks.has_incomplete:

@@ -59,9 +59,17 @@ class Session:
     """Use it as a context manager. After an error it commits nothing more."""
 
     def __init__(
-        self, app: RunnableApp, transport: Transport, options: SessionOptions, stop: threading.Event
+        self,
+        app: RunnableApp,
+        transport: Transport,
+        options: SessionOptions,
+        stop: threading.Event,
+        *,
+        holds_back: bool = False,
     ) -> None:
         """Connect and join the group; if that fails, nothing stays open.
+
+        `holds_back`: a live version does not join, so it gets no tasks.
 
         Raises:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
@@ -71,6 +79,9 @@ class Session:
             self.topology = self.links.topics.topology
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
+            self.has_joined = not (holds_back and self.links.guard.role.is_live)
+            if self.has_joined:
+                self.links.input.subscribe(self.membership)
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Self:
@@ -149,7 +160,6 @@ class Session:
             replays=self.replays,
             commit_interval_s=options.commit_interval_ms / 1000,
         )
-        links.input.subscribe(self.membership)
 
     def _start_standbys(self, stack: ExitStack, transport: Transport) -> Standbys:
         standbys = Standbys(

@@ -10,7 +10,7 @@ import dataclasses
 import logging
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -29,6 +29,7 @@ from flowlog.streams.runtime.activity.report import WorkerReport
 from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.connectors.runner import Connectors
+from flowlog.streams.runtime.connectors.snapshots import missing_snapshots, wait_for_snapshot
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.streams.runtime.queries.owners import Owners
@@ -44,6 +45,7 @@ from flowlog.streams.runtime.tasks.task_set import (
 )
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.connectors import DeclaredSource
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.text_files import data_path
 
@@ -182,25 +184,46 @@ class Worker:
 
     def _run_session(self, stop: threading.Event) -> None:
         """Join the group and work, until `stop` is set or the worker has to start again."""
-        session = Session(self._app, self._transport, self._options, stop)
+        awaited = missing_snapshots(self._transport.cluster, self._app.topology())
+        session = Session(self._app, self._transport, self._options, stop, holds_back=bool(awaited))
         try:
             with session:
-                self._work(session)
+                self._work(session, awaited)
         finally:
-            log.info("%s: worker stopped", self._name)
+            if session.has_joined or stop.is_set():
+                log.info("%s: worker stopped", self._name)
 
-    def _work(self, session: Session) -> None:
+    def _work(self, session: Session, awaited: Sequence[DeclaredSource]) -> None:
         try:
             self._serve_queries(session)
             self._has_started = True
+            if not session.has_joined:
+                self._wait_for_snapshots(session, awaited)
+                return
             log.info("%s: worker started on %s", self._name, self._transport.settings.bootstrap)
             while not session.is_over:
-                self.connectors.follow(is_live=session.links.guard.role.is_live)
+                self._follow_connectors(session)
                 session.loop.step()
             session.release()
         finally:
-            if not session.links.matches.has_changed:  # Across that restart, the address stays.
+            # Across these restarts, the address stays.
+            if session.has_joined and not session.links.matches.has_changed:
                 self._stop_queries()
+
+    def _follow_connectors(self, session: Session) -> None:
+        self.connectors.follow(is_live=session.links.guard.role.is_live)
+
+    def _wait_for_snapshots(self, session: Session, sources: Sequence[DeclaredSource]) -> None:
+        """Run only the connectors. The next session then finds the rows in the tables' topics."""
+
+        def goes_on() -> bool:
+            session.watchdog.note_poll()
+            session.links.guard.poll()
+            self._follow_connectors(session)
+            return not session.is_over
+
+        for source in sources:
+            wait_for_snapshot(self._transport.cluster, source, goes_on)
 
     def _serve_queries(self, session: Session) -> None:
         self._quick_cluster = self._transport.cluster.quick()

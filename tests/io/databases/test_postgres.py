@@ -63,7 +63,7 @@ class Reader:
             self.step()
 
     def copy(self):
-        self.until(lambda: self.positions.get("progress", {}).get("is_copied"))
+        self.until(lambda: "snapshot" in self.positions)
 
     def take(self, count):
         self.until(lambda: len(self.records) >= count)

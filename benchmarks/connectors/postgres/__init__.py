@@ -1,0 +1,1 @@
+"""`fl.io.sql` against Quix Streams' sink, and `fl.io.postgres` against Debezium."""
