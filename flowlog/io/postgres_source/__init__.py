@@ -91,7 +91,11 @@ class PostgresSource:
     def info(self) -> SourceInfo:
         description = f"{self.table} in {self.url}"
         return SourceInfo(
-            description=description, value=self.value_type, key=self.key_type, has_snapshot=True
+            description=description,
+            value=self.value_type,
+            key=self.key_type,
+            has_snapshot=True,
+            checks_values=True,
         )
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:

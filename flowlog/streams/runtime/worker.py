@@ -22,7 +22,7 @@ from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, WorkerSettings, http_settings, worker_settings
-from flowlog.errors import FlowlogError
+from flowlog.errors import ConfigError, FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.runtime.activity.report import WorkerReport
@@ -99,7 +99,7 @@ class Worker:
             access: the token and TLS of the workers' HTTP ports; as configured if None.
 
         Raises:
-            ConfigError: `state_memory` is not a valid size.
+            ConfigError: `state_memory` is not a valid size, or a source needs an HTTP port.
         """
         self._app = app
         self._name = app.topology().app
@@ -123,6 +123,12 @@ class Worker:
         self._tables: RoutedTables | None = None
         self._reporter = Reporter()
         self.connectors = Connectors(settings, app.topology().connectors)
+        if http is None and self.connectors.endpoints:
+            raise ConfigError(
+                f"{self._name} takes requests at {self.connectors.endpoints[0].path}, but this"
+                " worker has no HTTP port",
+                hint='give it one: --http HOST:PORT, or app.run(http="127.0.0.1:6066")',
+            )
         self._has_started = False
         self._session: Session
         """The current one, or between two the last."""
@@ -211,7 +217,8 @@ class Worker:
                 self._stop_queries()
 
     def _follow_connectors(self, session: Session) -> None:
-        self.connectors.follow(is_live=session.links.guard.role.is_live)
+        is_live = session.links.guard.role.is_live
+        self.connectors.follow(app=self._name, address=self.own_address, is_live=is_live)
 
     def _wait_for_snapshots(self, session: Session, sources: Sequence[DeclaredSource]) -> None:
         """Run only the connectors. The next session then finds the rows in the tables' topics."""
@@ -279,7 +286,7 @@ class Worker:
 
     def report(self) -> WorkerReport:
         """What it is doing. Time is sampled only in a worker with an HTTP port."""
-        return self._reporter.report(self._session)
+        return self._reporter.report(self._session, self.connectors.statuses())
 
     def lags(self) -> tuple[PartitionLag, ...]:
         """The whole app's lag. Blocks while it asks the cluster; raises ClientError."""

@@ -50,7 +50,7 @@ def _sources_of_tables(topology: Topology) -> list[DeclaredSource]:
             if one.is_looked_up or isinstance(one.node, TableSourceNode)
         }
     sources = (one for one in topology.connectors if isinstance(one, DeclaredSource))
-    return [one for one in sources if one.source.info.has_snapshot and one.name in topics]
+    return [one for one in sources if one.info.has_snapshot and one.name in topics]
 
 
 def _find_snapshot(
