@@ -1,22 +1,20 @@
 """The example against a real PostgreSQL."""
 
-import runpy
 from decimal import Decimal
-from pathlib import Path
 
 import pyarrow.dataset
 import pytest
 
 import flowlog as fl
 from tests.e2e.waiting import wait_until
+from tests.examples.test_small_examples import load
 from tests.servers.postgres import PostgresServer
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "shop_database.py"
 TABLES = """
 CREATE TABLE shops (id int PRIMARY KEY, region text NOT NULL);
 CREATE TABLE sales (id bigint PRIMARY KEY, shop int, price numeric, sold_at timestamptz);
-INSERT INTO shops SELECT n, 'north' FROM generate_series(1, 30000) n;
-INSERT INTO sales SELECT n, 30001 - n, 0.10, now() - '1h'::interval FROM generate_series(1, 50) n
+INSERT INTO shops SELECT n, 'north' FROM generate_series(1, 10000) n;
+INSERT INTO sales SELECT n, 10001 - n, 0.10, now() - '1h'::interval FROM generate_series(1, 50) n
 """
 
 
@@ -28,8 +26,8 @@ def test_old_and_new_sales_reach_postgres_and_parquet(tmp_path, monkeypatch):
         server.sql(TABLES)
         monkeypatch.setenv("DATABASE_URL", server.url)
         monkeypatch.setenv("ARCHIVE", str(archive))
-        example = runpy.run_path(str(EXAMPLE))
-        shops = example["shops"]
+        example = load("shop_database")
+        shops = example.shops
 
         def revenue(sale_count):
             query = "SELECT region, sales, total FROM revenue ORDER BY window_start, region"
@@ -43,7 +41,7 @@ def test_old_and_new_sales_reach_postgres_and_parquet(tmp_path, monkeypatch):
             wait_until(is_complete, what="revenue", deadline_s=90)
             return server.sql(query)
 
-        with example["app"].running(broker.bootstrap, state_dir=str(tmp_path), http=None) as client:
+        with example.app.running(broker.bootstrap, state_dir=str(tmp_path), http=None) as client:
             assert revenue(50) == ["north|50|5.00"]
             server.sql("UPDATE shops SET region = 'south' WHERE id = 1")
             wait_until(lambda: client.get(shops, 1).region == "south", what="the shop's move")
