@@ -121,33 +121,75 @@ def read_lines(
         FlowlogError: TEXT_ENCODING, LINE_TOO_LONG.
         OSError: the file cannot be read.
     """
+    with closing(_chunks(path)) as chunks:
+        yield from lines_in(
+            chunks,
+            _name(path),
+            encoding=encoding,
+            keep_blank=keep_blank,
+            keep_invalid=keep_invalid,
+            max_bytes=max_bytes,
+        )
+
+
+def lines_in(
+    chunks: Iterator[bytes],
+    name: str,
+    *,
+    encoding: str | None = None,
+    keep_blank: bool = False,
+    keep_invalid: bool = False,
+    max_bytes: int = LINE_MAX_BYTES,
+) -> Iterator[tuple[int, bytes]]:
+    """As `read_lines`, for the bytes of a file that is open. `name` is for errors."""
     number = 0
     is_text = encoding != BINARY
-    with closing(_chunks(path)) as raw:
-        chunks: Iterator[bytes] = raw
-        if is_text:
-            head, found = _head_and_encoding(raw, encoding, _name(path))
-            chunks = chain([head], raw)
-            if not (keep_invalid and found == "utf-8"):
-                chunks = _with_lf(_as_utf8(chunks, found))
-            elif _may_be_utf8(head.partition(b"\n")[0]):  # Among other bytes, a CR is data.
-                chunks = _with_lf(chunks)
-        try:
-            for number, line in enumerate(_split(chunks, max_bytes), start=1):
-                # Files that were joined with `cat` have a mark at the start of any line.
-                text = (
-                    line.removeprefix(_MARK).rstrip(b"\r") if is_text else line.removesuffix(b"\r")
-                )
-                if keep_blank or (text and not text.isspace()):
-                    yield number, text
-        except UnicodeError as error:
-            raise _undecodable(error, f"{_name(path)}, line {number + 1}") from error
-        except _LineTooLongError:
-            raise FlowlogError(
-                f"{_name(path)}, line {number + 1}: longer than the limit of {max_bytes:,} bytes",
-                code="LINE_TOO_LONG",
-                hint="write one record on each line",
-            ) from None
+    if is_text:
+        head, found = _head_and_encoding(chunks, encoding, name)
+        chunks = chain([head], chunks)
+        if not (keep_invalid and found == "utf-8"):
+            chunks = _with_lf(_as_utf8(chunks, found))
+        elif _may_be_utf8(head.partition(b"\n")[0]):  # Among other bytes, a CR is data.
+            chunks = _with_lf(chunks)
+    try:
+        for number, line in enumerate(_split(chunks, max_bytes), start=1):
+            # Files that were joined with `cat` have a mark at the start of any line.
+            text = line.removeprefix(_MARK).rstrip(b"\r") if is_text else line.removesuffix(b"\r")
+            if keep_blank or (text and not text.isspace()):
+                yield number, text
+    except UnicodeError as error:
+        raise _undecodable(error, f"{name}, line {number + 1}") from error
+    except _LineTooLongError:
+        raise _too_long(f"{name}, line {number + 1}", max_bytes) from None
+
+
+def lines_with_ends(
+    chunks: Iterator[bytes],
+    name: str,
+    *,
+    encoding: str | None = None,
+    max_bytes: int = LINE_MAX_BYTES,
+) -> Iterator[str]:
+    """Each line with its LF, CRLF or CR, as the `csv` module wants it. Raises as `read_lines`."""
+    head, found = _head_and_encoding(chunks, encoding, name)
+    count, begun = 0, b""
+    try:
+        for chunk in _as_utf8(chain([head], chunks), found):
+            lines = (begun + chunk).splitlines(keepends=True)
+            begun = lines.pop() if lines and not lines[-1].endswith(b"\n") else b""
+            for line in lines:
+                if len(line) > max_bytes:
+                    raise _LineTooLongError
+                count += 1
+                yield line.removeprefix(_MARK).decode()
+            if len(begun) > max_bytes:
+                raise _LineTooLongError
+    except UnicodeError as error:
+        raise _undecodable(error, f"{name}, line {count + 1}") from error
+    except _LineTooLongError:
+        raise _too_long(f"{name}, line {count + 1}", max_bytes) from None
+    if begun:
+        yield begun.removeprefix(_MARK).decode()
 
 
 def check_encoding(name: str) -> str:
@@ -166,7 +208,15 @@ def check_encoding(name: str) -> str:
 
 
 class _LineTooLongError(Exception):
-    """For `read_lines`, which knows the line's number."""
+    """For the caller, which knows the line's number."""
+
+
+def _too_long(place: str, max_bytes: int) -> FlowlogError:
+    return FlowlogError(
+        f"{place}: longer than the limit of {max_bytes:,} bytes",
+        code="LINE_TOO_LONG",
+        hint="write one record on each line",
+    )
 
 
 def _name(path: str | os.PathLike[str]) -> str:

@@ -144,6 +144,11 @@ def fields_of(record_type: Any) -> dict[str, Any]:
     return {}
 
 
+def column_of(name: str, declared: Any) -> Column:
+    """The column for a field of this type."""
+    return _cell(name, declared, "").column
+
+
 def _key_cells(key_type: Any, code: str, names: KeyNames) -> list[_Cell]:
     cells, parts = _field_cells(key_type, code), typing.get_args(key_type)
     if typing.get_origin(key_type) is tuple and parts and Ellipsis not in parts:

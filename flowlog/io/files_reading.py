@@ -1,0 +1,269 @@
+"""Which rows of which files are new. A file's position is a count of rows, and their digest.
+
+To go on in a file, the rows that were read are read again and compared with the digest. So the rest of a
+file may grow or be corrected, and any change to what was read is noticed.
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import os
+import time
+import zlib
+from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, BinaryIO, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
+from flowlog.text_files import EncodingError
+
+from .files_formats import GZIP_MAGIC, FileRow, Format, format_of
+from .files_pattern import FilePattern, log, path_text
+
+CHUNK_ROWS: Final = 2_000
+CHUNK_BYTES: Final = 2**20
+MISFIT_ROWS: Final = 10
+"""If so many first rows of a file are bad, the file does not fit the type."""
+OPEN_LINE_FACTOR: Final = 5
+"""A text file whose last line has no end must settle so many times as long."""
+FORGET_MS: Final = 30 * 86_400_000
+_POLL_S: Final = 0.5
+
+Chunks = Generator[Chunk[Any, Any], None, None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reading:
+    """What `fl.io.files` was asked for."""
+
+    pattern: FilePattern
+    format: Format | None
+    rows: Callable[[BinaryIO, str, Format], Iterator[FileRow]]
+    record_of: Callable[[bytes], Any]
+    settle_s: float
+    reads_again: bool
+
+
+class Stamp(NamedTuple):
+    """What changes when a file does."""
+
+    size: int
+    modified_ns: int
+    changed_ns: int
+
+    @classmethod
+    def of(cls, status: os.stat_result) -> Stamp:
+        return cls(status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+
+
+class Position(msgspec.Struct, frozen=True):
+    """A stored format; its name is the file's absolute path.
+
+    digest: SHA-256 of the rows that were read, each with an LF. gone_ms: since when the file is missing.
+    """
+
+    stamp: Stamp
+    rows: int
+    digest: str
+    is_done: bool
+    gone_ms: int | None = None
+
+
+class _FileChangedError(Exception):
+    """The file is written to while it is read."""
+
+
+class FolderReader:
+    """One run of the source."""
+
+    def __init__(self, reading: Reading, run: SourceRun) -> None:
+        self._reading = reading
+        self._wait = run.wait
+        self._positions = msgspec.convert(dict(run.positions), dict[str, Position])
+        self._seen: dict[str, tuple[Stamp | None, float]] = {}
+        """Each file's stamp, None if it is missing, and since when it has been so."""
+        self._cut_off: dict[str, Stamp] = {}
+
+    def chunks(self) -> Chunks:
+        """Read new and changed files in the order of their names, for ever."""
+        while True:
+            found = {path_text(path): (path, one) for path, one in self._reading.pattern.find().items()}
+            self._note_stamps({name: Stamp.of(status) for name, (_, status) in found.items()})
+            missing = [name for name in self._positions if name not in found]
+            for name, (path, status) in found.items():
+                if self._is_due(name, Stamp.of(status)):
+                    with suppress(FileNotFoundError, _FileChangedError), open(path, "rb") as file:
+                        yield from self._read_checked(file, name, Stamp.of(status), missing)
+            yield Chunk(positions=self._note_missing(missing))
+            self._wait(_POLL_S)
+
+    def _note_stamps(self, stamps: dict[str, Stamp]) -> None:
+        """Our own clock tells how long a file is unchanged: a file server's may be another."""
+        before, now_s = self._seen, time.monotonic()
+        self._seen = {}
+        for name in stamps.keys() | self._positions.keys():
+            is_same = name in before and before[name][0] == stamps.get(name)
+            self._seen[name] = before[name] if is_same else (stamps.get(name), now_s)
+
+    def _has_settled(self, name: str, factor: int = 1) -> bool:
+        return time.monotonic() - self._seen[name][1] >= self._reading.settle_s * factor
+
+    def _is_due(self, name: str, stamp: Stamp) -> bool:
+        known = self._positions.get(name)
+        if known is not None and known.stamp == stamp and known.gone_ms is None:
+            return not known.is_done and self._cut_off.get(name) != stamp
+        return stamp.size > 0 and self._cut_off.get(name) != stamp and self._has_settled(name)
+
+    def _note_missing(self, missing: list[str]) -> dict[str, Any]:
+        changes: dict[str, Position | None] = {}
+        now_ms = time.time_ns() // 1_000_000
+        for name in filter(self._has_settled, missing):
+            known = self._positions[name]
+            if known.gone_ms is None:
+                changes[name] = replace(known, gone_ms=now_ms)
+                if not known.is_done:
+                    log.warning("%s is gone, and only %d of its rows were read", name, known.rows)
+            elif now_ms - known.gone_ms > FORGET_MS:
+                changes[name] = None
+        return self._stored(changes)
+
+    def _stored(self, changes: dict[str, Position | None]) -> dict[str, Any]:
+        for name, position in changes.items():
+            if position is None:
+                del self._positions[name]
+            else:
+                self._positions[name] = position
+        return {name: msgspec.to_builtins(position) for name, position in changes.items()}
+
+    def _read_checked(self, file: BinaryIO, name: str, stamp: Stamp, missing: list[str]) -> Chunks:
+        """Read a file, and give its errors their meaning."""
+        form = self._reading.format or format_of(name)
+        if form is None:
+            raise ConnectorError(
+                f"the name of {name} does not give its format",
+                hint='give format="csv", "jsonl" or "parquet", or a narrower pattern',
+            )
+        is_open = form != "parquet" and _ends_within_a_line(file, stamp)
+        if is_open and not self._has_settled(name, OPEN_LINE_FACTOR):
+            return
+        try:
+            yield from self._read(_OpenFile(self._reading, file, name, form, stamp), missing)
+        except EOFError:
+            self._cut_off[name] = stamp
+            log.warning("%s lacks its end; the rest is read when the file is complete", name)
+        except (gzip.BadGzipFile, zlib.error, FlowlogError) as error:
+            _check_unchanged(file, stamp)
+            if not isinstance(error, FlowlogError):
+                raise ConnectorError(f"{name} is damaged: {error}", hint="replace it") from None
+            is_encoding = isinstance(error, EncodingError) and error.__cause__ is not None
+            hint = 'name the encoding, as in encoding="cp1252"' if is_encoding else error.hint
+            raise ConnectorError(str(error), hint=hint) from None
+
+    def _read(self, file: _OpenFile, missing: list[str]) -> Chunks:
+        name, changes = file.name, dict[str, Position | None]()
+        known = self._positions.get(name)
+        if known is not None and (yield from file.skip(known)):
+            if known.gone_ms is not None:
+                log.warning("%s is back; its first %d rows are not read again", name, known.rows)
+        elif known is not None and known.gone_ms is None and not self._reading.reads_again:
+            raise ConnectorError(
+                f"{name} has changed within the {known.rows:,} rows that were read",
+                hint="restore it, or move it away; to read all its rows again, give it a new name"
+                ' or pass on_change="read_again"',
+            )
+        else:
+            for old_name in missing:
+                old = self._positions[old_name]
+                if _may_be_renamed(old_name, old.stamp, file) and (yield from file.skip(old)):
+                    log.info("%s was read as %s", name, old_name)
+                    missing.remove(old_name)
+                    changes[old_name] = None
+                    break
+            if known is not None and not changes:
+                log.warning("%s has other rows than before, and is read from its start", name)
+        while True:
+            records, bad_rows, position = file.take()
+            stored = self._stored({**changes, name: position})
+            yield Chunk(records, stored, bad_rows, has_more=True)
+            if position.is_done:
+                return
+            changes = {}
+
+
+class _OpenFile:
+    """The rows of a file, with the count and the digest of those that were taken."""
+
+    def __init__(self, reading: Reading, file: BinaryIO, name: str, form: Format, stamp: Stamp) -> None:
+        self.name = name
+        self.stamp = stamp
+        self._reading = reading
+        self._file = file
+        self._form = form
+        self._rewind()
+
+    def _rewind(self) -> None:
+        self._rows = self._reading.rows(self._file, self.name, self._form)
+        self._count, self._good_count, self._digest = 0, 0, hashlib.sha256()
+
+    def skip(self, position: Position) -> Generator[Chunk[Any, Any], None, bool]:
+        """Go to the position if the file begins with its rows; else stay at the start."""
+        for _, raw, _ in islice(self._rows, position.rows):
+            self._digest.update(raw + b"\n")
+            self._count += 1
+            if self._count % CHUNK_ROWS == 0:
+                yield Chunk()
+        _check_unchanged(self._file, self.stamp)
+        if self._digest.hexdigest() != position.digest:
+            self._rewind()
+        self._good_count = self._count
+        return self._digest.hexdigest() == position.digest
+
+    def take(self) -> tuple[list[Any], list[BadRow], Position]:
+        """The next records and bad rows, and the position after them."""
+        records, bad_rows, size, is_done = [], [], 0, True
+        record_of, update = self._reading.record_of, self._digest.update
+        for number, raw, to_json in self._rows:
+            try:
+                records.append(record_of(raw if to_json is None else to_json()))
+            except FlowlogError:
+                raise
+            except Exception as error:  # A class's own checks, and `key`, may raise anything.
+                bad_rows.append(BadRow(error.with_traceback(None), f"{self.name}:{number}", raw))
+            update(raw + b"\n")
+            self._count += 1
+            size += len(raw)
+            if self._count % CHUNK_ROWS == 0 or (size > CHUNK_BYTES and self._count >= MISFIT_ROWS):
+                is_done = False
+                break
+        _check_unchanged(self._file, self.stamp)
+        self._good_count += len(records)
+        if not self._good_count and len(bad_rows) >= MISFIT_ROWS:
+            raise ConnectorError(
+                f"none of the first {len(bad_rows):,} rows fits; {bad_rows[0].place}: {bad_rows[0].error}",
+                hint="if a column has changed, change the value's class; else correct or remove the file",
+            )
+        return records, bad_rows, Position(self.stamp, self._count, self._digest.hexdigest(), is_done)
+
+
+def _check_unchanged(file: BinaryIO, stamp: Stamp) -> None:
+    """A file that is only renamed or deleted is read to its end."""
+    if Stamp.of(os.fstat(file.fileno()))[:2] != stamp[:2]:
+        raise _FileChangedError
+
+
+def _may_be_renamed(old_name: str, old: Stamp, file: _OpenFile) -> bool:
+    """`mv` and `gzip` keep a file's time. A new delivery of the same rows has another."""
+    is_repacked = old_name.endswith(".gz") != file.name.endswith(".gz")
+    return old.modified_ns == file.stamp.modified_ns and (is_repacked or old.size == file.stamp.size)
+
+
+def _ends_within_a_line(file: BinaryIO, stamp: Stamp) -> bool:
+    end = os.pread(file.fileno(), 4, max(stamp.size - 4, 0)).rstrip(b"\0")  # UTF-16 has zeros.
+    return not end.endswith((b"\n", b"\r")) and os.pread(file.fileno(), 2, 0) != GZIP_MAGIC

@@ -1,0 +1,162 @@
+"""`fl.io.files`: its arguments, and how a row becomes a record."""
+
+from __future__ import annotations
+
+import os
+import typing
+from collections.abc import Callable, Generator, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from operator import attrgetter
+from typing import Any, Literal, TypedDict, TypeVar, Unpack, overload
+
+from flowlog.errors import ConfigError
+from flowlog.extras import require
+from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
+from flowlog.streams.records import Rec
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import field_types, is_dict, json_serde, type_name
+from flowlog.text_values import parse_duration
+
+from .columns import fields_of
+from .csv_table import CsvOptions
+from .files_formats import SUFFIXES, Format, RowReader, format_of
+from .files_pattern import FilePattern
+from .files_reading import FolderReader, Reading
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class FileOptions(TypedDict, total=False):
+    """The options of `files`."""
+
+    format: Format | None
+    columns: Mapping[str, str | None]
+    settle: str | timedelta
+    on_change: Literal["stop", "read_again"]
+    encoding: str | None
+    separator: str | None
+    decimal: Literal[".", ","] | None
+    dates: str | None
+    header_line: int | None
+
+
+@overload
+def files(
+    pattern: str | os.PathLike[str],
+    *,
+    value: type[V] | Serde[V],
+    key: None = None,
+    **options: Unpack[FileOptions],
+) -> Source[str, V]: ...
+@overload
+def files(
+    pattern: str | os.PathLike[str],
+    *,
+    value: type[V] | Serde[V],
+    key: str,
+    **options: Unpack[FileOptions],
+) -> Source[Any, V]: ...
+@overload
+def files(
+    pattern: str | os.PathLike[str],
+    *,
+    value: type[V] | Serde[V],
+    key: Callable[[V], K],
+    **options: Unpack[FileOptions],
+) -> Source[K, V]: ...
+def files(
+    pattern: str | os.PathLike[str],
+    *,
+    value: Any,
+    key: str | Callable[[Any], Any] | None = None,
+    **options: Unpack[FileOptions],
+) -> Source[Any, Any]:
+    """A source of the rows of CSV, JSON Lines and Parquet files, also gzipped. Each is read exactly once.
+
+    It keeps looking for new files. The one worker that reads it must see them.
+
+    Args:
+        pattern: a file, a folder, or a pattern such as `incoming/**/*.csv`.
+        value: a class with a field for each column that is wanted. With `dict`, CSV cells are text.
+        key: a field's name, or a function of the value. Annotate its result unless that is `str`.
+        options: `format` if the files' names do not give it. `columns` maps fields to other column
+            names. `settle` is how long a file must be unchanged before it is read ("2s").
+            `on_change="read_again"` reads a rewritten file from its start, instead of stopping.
+            `encoding`, and for CSV `separator`, `decimal`, `dates` and `header_line`, say what a file
+            does not show.
+
+    Raises:
+        ConfigError: the arguments do not fit each other.
+    """
+    if unknown := options.keys() - FileOptions.__optional_keys__:
+        raise ConfigError(
+            f"fl.io.files has no option {min(unknown)!r}",
+            hint=f"it has {', '.join(sorted(FileOptions.__optional_keys__))}",
+        )
+    return _FileSource(FilePattern(pattern), value, key, options)
+
+
+class _FileSource:
+    def __init__(self, pattern: FilePattern, value: Any, key: Any, options: FileOptions) -> None:
+        value_type = value.type if isinstance(value, Serde) else value
+        decode = json_serde(value_type).decode
+        key_type, key_of = _key_reader(key, value_type)
+        form, on_change = options.get("format"), options.get("on_change", "stop")
+        if form not in (None, *SUFFIXES.values()):
+            raise ConfigError(f"{form!r} is not a format", hint="give csv, jsonl or parquet")
+        if on_change not in ("stop", "read_again"):
+            raise ConfigError(f"on_change is {on_change!r}", hint='give "stop" or "read_again"')
+        if (form or format_of(pattern.text)) == "parquet":
+            require("pyarrow", extra="parquet", needed_by="fl.io.files")
+        columns = options.get("columns", {})
+        if unknown := columns.keys() - field_types(value_type).keys():
+            raise ConfigError(f"columns=: {type_name(value_type)} has no field {min(unknown)!r}")
+        csv = CsvOptions(
+            separator=options.get("separator"),
+            encoding=options.get("encoding"),
+            decimal=options.get("decimal"),
+            dates=options.get("dates"),
+            header_line=options.get("header_line"),
+        )
+
+        def keyed(data: bytes) -> Rec[Any, Any]:
+            row = decode(data)
+            return Rec(row, key_of(row), None, None)
+
+        self.info = SourceInfo(description=pattern.text, value=value, key=key_type)
+        self._reading = Reading(
+            pattern=pattern,
+            format=form,
+            rows=RowReader(value_type, columns, csv).rows,
+            record_of=decode if key is None else keyed,
+            settle_s=_seconds(options.get("settle", "2s")),
+            reads_again=on_change == "read_again",
+        )
+
+    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
+        return FolderReader(self._reading, run).chunks()
+
+
+def _seconds(duration: str | timedelta) -> float:
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    return parse_duration(str(duration)) / 1000
+
+
+def _key_reader(key: Any, value_type: Any) -> tuple[Any, Callable[[Any], Any]]:
+    """The key's type, and what takes it from a value."""
+    if not isinstance(key, str):
+        with suppress(NameError, TypeError):
+            return typing.get_type_hints(key).get("return"), key
+        return None, key
+    fields = fields_of(value_type)
+    if key in fields:
+        return fields[key], (lambda row: row.get(key)) if is_dict(value_type) else attrgetter(key)
+    if fields or not is_dict(value_type):
+        raise ConfigError(
+            f"key={key!r} is not a field of {type_name(value_type)}",
+            hint=f"it has {', '.join(fields) or 'none'}",
+        )
+    return str, lambda row: None if row[key] is None else str(row[key])
