@@ -132,7 +132,7 @@ def command(
     wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]
     reader = RecordReader(cluster, group=group, committed_only=not uncommitted)
     try:
-        with _sigterm_as_ctrl_c(), reader:
+        with sigterm_as_ctrl_c(), reader:
             if group is not None:
                 ends = _group_ends(cluster, group, wanted, uncommitted) if exit_at_end else None
                 if ends != {}:  # librdkafka can deadlock if it is closed while it joins.
@@ -140,7 +140,7 @@ def command(
                     tail.run(reader, watch, ends)
             else:
                 first = start or ("start" if stop else "end")
-                starts, ends = _bounds(cluster, wanted, first, stop, uncommitted)
+                starts, ends = read_bounds(cluster, wanted, first, stop, uncommitted)
                 reader.assign(starts)
                 tail.run(reader, watch, ends, by_time=True)
     except KeyboardInterrupt:
@@ -159,18 +159,13 @@ def command(
             hint=_REPEATS,
         )
     if group is None and ends is not None:
-        _warn_of_open_transactions(reader.reached_ends, ends)
-    if tail.has_gaps:
-        raise FlowlogError(
-            "offsets were deleted before they were read, so records may be missing",
-            code="RECORDS_SKIPPED",
-            hint="check the topic's retention, and whether it was trimmed",
-        )
+        warn_of_open_transactions(reader.reached_ends, ends)
+    tail.check_gaps()
     return ExitCode.OK
 
 
 @contextmanager
-def _sigterm_as_ctrl_c() -> Iterator[None]:
+def sigterm_as_ctrl_c() -> Iterator[None]:
     """So that a member of a group commits and leaves."""
     if threading.current_thread() is not threading.main_thread():
         yield
@@ -182,7 +177,7 @@ def _sigterm_as_ctrl_c() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before)
 
 
-def _bounds(
+def read_bounds(
     cluster: Any, wanted: list[Partition], start: str, stop: str | None, uncommitted: bool
 ) -> tuple[dict[Partition, int], dict[Partition, int] | None]:
     """Start and end offsets; with `stop`, partitions with nothing to read are omitted."""
@@ -203,7 +198,7 @@ def _bounds(
     if not uncommitted:  # A reader that starts behind an open transaction is not told of the end.
         stable = last_stable_offsets(cluster, open_ends)
         hidden = {p: offset for p, offset in stable.items() if offset < starts[p]}
-        _warn_of_open_transactions(hidden, ends)
+        warn_of_open_transactions(hidden, ends)
         open_ends = {p: end for p, end in open_ends.items() if p not in hidden}
     return {p: starts[p] for p in open_ends}, open_ends
 
@@ -226,12 +221,12 @@ def _group_ends(
         )
     if not uncommitted:
         readable = last_stable_offsets(cluster, wanted)
-        _warn_of_open_transactions(readable, ends)
+        warn_of_open_transactions(readable, ends)
         ends = readable
     return {p: end for p, end in ends.items() if committed.get(p, ranges[p].start) < end}
 
 
-def _warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partition, int]) -> None:
+def warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partition, int]) -> None:
     if short := sorted(p for p, offset in readable.items() if offset < ends[p]):
         options.current().note(
             f"warning: an open transaction hides the last records of {', '.join(map(str, short))}"

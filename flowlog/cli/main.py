@@ -55,6 +55,10 @@ COMMANDS: Final = {
         "flowlog.cli.consume",
         "Print records as they arrive, starting at the end by default.",
     ),
+    "export": (
+        "flowlog.cli.export",
+        "Write a topic or a table to a CSV, JSON Lines or Parquet file.",
+    ),
     "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
     "users": ("flowlog.cli.users", "List, add and remove SCRAM users, and change their passwords."),

@@ -170,8 +170,11 @@ def _csv_cell(value: Any, *, escape: bool) -> Any:
         text = " ".join(map(str, value))
     else:
         text = to_json(value) if isinstance(value, dict | list | tuple) else str(value)
-    if escape:
-        text = escaped(text)
+    return without_formula(escaped(text) if escape else text)
+
+
+def without_formula(text: str) -> str:
+    """With a leading apostrophe if a spreadsheet would run it as a formula."""
     return f"'{text}" if _FORMULA.match(text) and not _NEGATIVE_NUMBER.fullmatch(text) else text
 
 

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Generator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -25,6 +25,8 @@ from flowlog.text_values import parse_size
 from . import options
 from .commands import LocalCommand
 from .exits import ExitCode
+from .produce_csv import CsvInput, csv_options, refuse_csv_options
+from .progress import progress
 from .record_formats import encoding_options, record_encoder
 from .text import plural
 
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
     from flowlog.client.cluster import Cluster
     from flowlog.client.producing import Delivery, RecordWriter
     from flowlog.client.records import OutgoingRecord
+
+T = TypeVar("T")
 
 
 class ProduceCommand(LocalCommand):
@@ -60,10 +64,10 @@ class ProduceCommand(LocalCommand):
 @click.option(
     "--format",
     "form",
-    type=click.Choice(["lines", "jsonl"]),
+    type=click.Choice(["lines", "jsonl", "csv"]),
     default="lines",
     show_default=True,
-    help="jsonl is what consume -o jsonl writes.",
+    help="jsonl is what consume -o jsonl writes. csv makes a JSON object of each row.",
 )
 @click.option(
     "--tombstone",
@@ -98,6 +102,7 @@ class ProduceCommand(LocalCommand):
     help="With jsonl: the unit of the numbers in timestamp_ms.",
 )
 @click.option("--max-line-size", metavar="SIZE", help="Refuse longer lines (default 32MiB).")
+@csv_options
 @encoding_options
 def command(
     topic: str,
@@ -114,7 +119,7 @@ def command(
     blank_lines: str | None,
     timestamp_unit: str | None,
     max_line_size: str | None,
-    **formats: str | None,
+    **formats: Any,
 ) -> int:
     """Write lines of FILE or standard input to TOPIC as records.
 
@@ -125,6 +130,9 @@ def command(
     A jsonl line has `value` or `value_base64` (null is a tombstone), and may have `key` or
     `key_base64`, `headers` and `timestamp_ms`. `topic`, `partition` and `offset`, which consume
     writes, are accepted too. Other fields are refused.
+
+    A CSV file is checked to its end before anything is written. A column is a number, a date or a
+    truth value if all its cells are. Leading zeros and long ids keep it text.
     """
     from flowlog.client.producing import RecordWriter
 
@@ -150,6 +158,11 @@ def command(
         blank_lines=blank_lines,
         max_bytes=max_bytes,
     )
+    table = None
+    if form == "csv":
+        table = CsvInput(file, formats, encoding=encoding, max_bytes=max_bytes, key=key)
+    else:
+        refuse_csv_options(formats)
     chosen.defaults += _size_properties(max_bytes)
     _save_address_space()
     cluster = chosen.cluster()
@@ -157,11 +170,21 @@ def command(
     encode = record_encoder(topic, formats)
     check_age = _age_check(cluster, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
-    lines = _one_line() if tombstone and key is not None else source.read(repeat=count is not None)
+    if table is not None:
+        records = table.records(repeat=count is not None)
+    else:
+        is_single = tombstone and key is not None
+        lines = _one_line() if is_single else source.read(repeat=count is not None)
+        records = ((number, _at_line(convert, line, number)) for number, line in lines)
+    total = count or (table.row_count if table else None)
+    is_typed = file == "-" and sys.stdin.isatty()
+    shown = progress(
+        f"writing {topic}", lambda: writer.delivered_count, total, is_wanted=not is_typed
+    )
     try:
-        with writer, closing(lines):
-            for written_count, (number, line) in enumerate(lines, start=1):
-                record = _record(convert, encode, line, number)
+        with shown, writer, closing(records):
+            for written_count, (number, plain) in enumerate(records, start=1):
+                record = _at_line(encode, plain, number)
                 if check_age is not None:
                     check_age(record, number)
                 writer.write(_completed(record, common, partition))
@@ -232,6 +255,10 @@ def _converter(
         return lambda line: parse_json_record(line.decode(), timestamp_unit=unit)
     if unit is not None:
         raise click.UsageError("--timestamp-unit needs --format jsonl")
+    if form == "csv" and (separator is not None or tombstone):
+        raise click.UsageError(
+            "-K and --tombstone cannot be used with --format csv; see --key-column"
+        )
     fixed_key = None if key is None else os.fsencode(key)
     if tombstone and separator is not None:
         raise click.UsageError("-K cannot be used with --tombstone: the whole line is the key")
@@ -283,19 +310,15 @@ def _splitter(separator: bytes) -> Callable[[bytes], OutgoingRecord]:
     return split
 
 
-def _record(
-    convert: Callable[[bytes], OutgoingRecord],
-    encode: Callable[[OutgoingRecord], OutgoingRecord],
-    line: bytes,
-    number: int,
-) -> OutgoingRecord:
+def _at_line(convert: Callable[[T], OutgoingRecord], given: T, number: int) -> OutgoingRecord:
     try:
-        return encode(convert(line))
+        return convert(given)
     except UnicodeDecodeError:
         raise FlowlogError(f"line {number}: not UTF-8", code="INVALID_RECORD") from None
     except MemoryError:
+        size = f"its {len(given):,} bytes" if isinstance(given, bytes) else "it"
         raise FlowlogError(
-            f"line {number}: not enough memory to parse its {len(line):,} bytes",
+            f"line {number}: not enough memory to parse {size}",
             code="INVALID_RECORD",
             hint="to write lines as they are, leave out --format",
         ) from None

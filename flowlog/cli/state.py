@@ -145,7 +145,7 @@ def scan_command(
 ) -> None:
     """Print the entries of TABLE from all workers, one JSON object a line.
 
-    With -o table or -o csv they are in columns.
+    With -o table or -o csv they are in columns; CSV has one for each field of the values.
     """
     chosen = options.current()
     entries: list[Any] = []
@@ -168,6 +168,13 @@ def scan_command(
         print(to_json(entries, indented=True))
     elif chosen.output in _WITH_COLUMNS:
         _emit_columns(entries)
+
+
+def all_entries(http: str, table: str) -> Iterator[dict[str, Any]]:
+    """A table's entries from all workers, a page at a time."""
+    query = {"wait": "5s", "limit": str(PAGE_ROWS)}
+    for answer in _pages(http, f"/v1/tables/{quote(table, safe='')}", query):
+        yield from answer["entries"]
 
 
 def _pages(http: str, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:
@@ -196,7 +203,18 @@ def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
-    """A value with fields or items is one cell of JSON."""
+    """In CSV, a value's fields have a column each. Else it is one cell of JSON."""
+    if options.current().output == "csv" and any(type(one.get("value")) is dict for one in entries):
+        from .export_rows import cell_text, entry_row
+
+        rows = [{name: cell_text(cell) for name, cell in entry_row(one).items()} for one in entries]
+        names = list(dict.fromkeys(name for row in rows for name in row))
+        emit(
+            options.current(),
+            list(map(Column, names)),
+            [dict.fromkeys(names) | one for one in rows],
+        )
+        return
     names = [name for name in COLUMNS if any(name in entry for entry in entries)]
     rows = [{name: _cell_value(entry.get(name)) for name in names} for entry in entries]
     emit(options.current(), [Column(name) for name in names or ("key", "value")], rows)

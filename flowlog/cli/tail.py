@@ -184,6 +184,15 @@ class Tail:
             if open_ends is not None and item.offset + 1 >= open_ends[partition]:
                 _close(reader, open_ends, partition)
 
+    def check_gaps(self) -> None:
+        """Raises FlowlogError if offsets were deleted before they were read."""
+        if self.has_gaps:
+            raise FlowlogError(
+                "offsets were deleted before they were read, so records may be missing",
+                code="RECORDS_SKIPPED",
+                hint="check the topic's retention, and whether it was trimmed",
+            )
+
     def is_committed(self, reader: RecordReader) -> bool:
         """Whether the reader's group is known to be past all records that were read."""
         return all(reader.confirmed.get(p, 0) > last for p, last in self._last_offsets.items())

@@ -16,3 +16,6 @@ from flowlog.streams.connectors.protocols import SinkWriter as SinkWriter
 from flowlog.streams.connectors.protocols import Source as Source
 from flowlog.streams.connectors.protocols import SourceInfo as SourceInfo
 from flowlog.streams.connectors.protocols import SourceRun as SourceRun
+
+from .files_source import files as files
+from .tail_source import tail as tail

@@ -85,7 +85,9 @@ def date_readings(cell: str) -> dict[str, datetime]:
             orders = {ANY: (first, first)}
     else:
         month = found["month"]
-        orders = {ANY: (int(month) if month.isdigit() else _MONTHS.get(month, 0), int(found["day"]))}
+        orders = {
+            ANY: (int(month) if month.isdigit() else _MONTHS.get(month, 0), int(found["day"]))
+        }
     readings = {}
     for order, month_and_day in orders.items():
         with suppress(ValueError):

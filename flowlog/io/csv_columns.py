@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time
 from functools import lru_cache
@@ -99,14 +99,16 @@ def untyped_columns(table: CsvTable, kinds: Mapping[int, str]) -> list[CsvColumn
     return columns
 
 
-def find_kinds(table: CsvTable, warn: Callable[[str], None]) -> dict[int, str]:
-    """The kind that fits all cells of a column, by its place. It reads the whole file."""
+def find_kinds(
+    table: CsvTable, known: Collection[int], warn: Callable[[str], None]
+) -> dict[int, str]:
+    """The kind that fits all cells of a column, by its place, unless that is `known`. It reads the whole file."""
     counts: list[Counter[str]] = [Counter() for _ in table.names]
     firsts: list[dict[str, CsvRow]] = [{} for _ in table.names]
     kind_of = lru_cache(4096)(lambda text: _kind_of(text, table.options.dates))
     for row in table.rows():
         for at, text in enumerate(() if row.problem else row.cells):
-            if (text := text.strip()) not in MISSING:
+            if (text := text.strip()) not in MISSING and at not in known:
                 kind = kind_of(text) if len(text) < _SHOWN_CHARACTERS else "text"
                 counts[at][kind] += 1
                 firsts[at].setdefault(kind, row)
@@ -120,7 +122,9 @@ def find_kinds(table: CsvTable, warn: Callable[[str], None]) -> dict[int, str]:
             (kinds[at],) = found
         elif found and (usual := found.most_common(1)[0][0]) not in ("text", "identifier"):
             row = next(row for kind, row in firsts[at].items() if kind != usual)
-            warn(f"line {row.line}: {_shown(table, at, row.cells[at])} is no {usual}, so the column is text")
+            warn(
+                f"line {row.line}: {_shown(table, at, row.cells[at])} is no {usual}, so the column is text"
+            )
     return kinds
 
 
@@ -199,7 +203,9 @@ class _CellReader:
         readings = cells.date_readings(text)
         if not readings and self._dates is None:
             example = self._table.options.spelled("dates", "%d/%m/%y")
-            raise ValueError(f"is not a date with a year of four digits; for other forms give {example}")
+            raise ValueError(
+                f"is not a date with a year of four digits; for other forms give {example}"
+            )
         if order is None and len(readings) > 1:
             shown = self._shown_conventions(cells.date_readings)
             order = self._only(shown, "dates", {one: at.date() for one, at in readings.items()})

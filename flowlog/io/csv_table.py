@@ -6,7 +6,7 @@ import csv
 import re
 import unicodedata
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
@@ -75,7 +75,13 @@ class CsvRow(NamedTuple):
     problem: str = ""
 
 
-def folded(name: str) -> str:
+def places_of(name: str, names: Sequence[str]) -> list[int]:
+    """The columns with this name, or else those whose name differs only in case and spacing."""
+    exact = [at for at, one in enumerate(names) if one == name]
+    return exact or [at for at, one in enumerate(names) if _folded(one) == _folded(name)]
+
+
+def _folded(name: str) -> str:
     """A column's name without case, spaces and punctuation: `Order ID` is `order_id`."""
     return re.sub(r"[\s_.\-]", "", unicodedata.normalize("NFKC", name).casefold())
 
@@ -105,7 +111,7 @@ class CsvTable:
         separators = options.separator or (stated[1] if stated else _SEPARATORS)
         self._skips_spaces = False
         parsed = {one: list(_parse(sample, one, False))[bool(stated) :] for one in separators}
-        self.separator, header = self._find_header(parsed, set(map(folded, expected)))
+        self.separator, header = self._find_header(parsed, set(map(_folded, expected)))
         self.header_line = header.line
         self.title_lines = [row.line for row in parsed[self.separator] if row.line < header.line]
         """The lines with text above the header."""
@@ -153,11 +159,13 @@ class CsvTable:
         if not any(parsed.values()):
             return ",", CsvRow(0, [], "")
         if line := self.options.header_line:
-            parsed = {one: [row for row in rows if row.line >= line] for one, rows in parsed.items()}
+            parsed = {
+                one: [row for row in rows if row.line >= line] for one, rows in parsed.items()
+            }
             if not any(rows and rows[0].line == line for rows in parsed.values()):
                 raise CsvError(f"{self.name} has no header in line {line}")
         matches = [
-            (len(names.intersection(folded(cell.strip(' "')) for cell in row.cells)), one, row)
+            (len(names.intersection(_folded(cell.strip(' "')) for cell in row.cells)), one, row)
             for one, rows in parsed.items()
             for row in (rows[:1] if line else rows)
         ]

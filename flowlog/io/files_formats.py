@@ -25,7 +25,7 @@ from flowlog.text_files import lines_in
 
 from .columns import Column, column_of
 from .csv_columns import OMIT, CsvColumn, row_encoder, untyped_columns
-from .csv_table import CsvOptions, CsvTable, folded
+from .csv_table import CsvOptions, CsvTable, places_of
 
 Format = Literal["csv", "jsonl", "parquet"]
 
@@ -66,7 +66,11 @@ class RowReader:
         self._options = options
         defaults = _fields_with_defaults(value_type)
         self._fields = [
-            _Field(column_of(name, str | None if declared is Any else declared), header, name in defaults)
+            _Field(
+                column_of(name, str | None if declared is Any else declared),
+                header,
+                name in defaults,
+            )
             for name, declared in field_types(value_type).items()
             if (header := headers.get(name, name)) is not None
         ]
@@ -83,12 +87,14 @@ class RowReader:
         if form == "csv":
             return self._csv_rows(file, path)
         encoding = self._options.encoding
-        lines = lines_in(_blocks(file), path, encoding=encoding, keep_invalid=encoding is None)
+        lines = lines_in(
+            content_blocks(file), path, encoding=encoding, keep_invalid=encoding is None
+        )
         return ((number, line, None) for number, line in lines)
 
     def _csv_rows(self, file: BinaryIO, path: str) -> Iterator[FileRow]:
         expected = [field.header for field in self._fields]
-        table = CsvTable(partial(_blocks, file), path, self._options, expected)
+        table = CsvTable(partial(content_blocks, file), path, self._options, expected)
         if not table.names:
             return
         columns = [
@@ -124,8 +130,7 @@ class RowReader:
         """Each field's column. A field with a default may lack one, unless it may have been renamed."""
         places, missing = [], []
         for field in self._fields:
-            found = [at for at, name in enumerate(names) if name == field.header]
-            found = found or [at for at, name in enumerate(names) if folded(name) == folded(field.header)]
+            found = places_of(field.header, names)
             if len(found) > 1:
                 raise ConnectorError(f"{path} has {len(found)} columns for {field.header!r}")
             places += [(at, field) for at in found]
@@ -135,7 +140,9 @@ class RowReader:
         for field in missing:
             if unused or not field.has_default:
                 name = field.column.name
-                other = f", or columns={{{name!r}: None}} for its default" if field.has_default else ""
+                other = (
+                    f", or columns={{{name!r}: None}} for its default" if field.has_default else ""
+                )
                 raise ConnectorError(
                     f"{path} has no column {field.header!r}; it has {', '.join(map(repr, names))}",
                     hint=f"if it has another name, give columns={{{name!r}: 'that name'}}{other}",
@@ -185,7 +192,8 @@ def _content(file: BinaryIO) -> gzip.GzipFile | _OwnPosition:
     return gzip.GzipFile(fileobj=_OwnPosition(file), mode="rb") if is_packed else _OwnPosition(file)
 
 
-def _blocks(file: BinaryIO) -> Iterator[bytes]:
+def content_blocks(file: BinaryIO) -> Iterator[bytes]:
+    """The bytes from the start, unpacked if they are gzip."""
     return iter(partial(_content(file).read, _BLOCK_BYTES), b"")
 
 
@@ -221,6 +229,8 @@ def _parquet_json(row: dict[str, Any], columns: Sequence[tuple[str, _Field]]) ->
         if type(value) is Decimal and kind in ("int", "float"):
             value = msgspec.Raw(format(value, "f"))
         elif kind == "json" and type(value) is str and value.startswith(("{", "[")):
-            value = msgspec.json.decode(value, type=msgspec.Raw)  # as a sink writes a list or a class
+            value = msgspec.json.decode(
+                value, type=msgspec.Raw
+            )  # as a sink writes a list or a class
         fields[field.column.name] = value
     return encode_json(fields)

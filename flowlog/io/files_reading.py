@@ -94,13 +94,19 @@ class FolderReader:
     def chunks(self) -> Chunks:
         """Read new and changed files in the order of their names, for ever."""
         while True:
-            found = {path_text(path): (path, one) for path, one in self._reading.pattern.find().items()}
+            found = {
+                path_text(path): (path, one) for path, one in self._reading.pattern.find().items()
+            }
             self._note_stamps({name: Stamp.of(status) for name, (_, status) in found.items()})
             missing = [name for name in self._positions if name not in found]
-            for name, (path, status) in found.items():
-                if self._is_due(name, Stamp.of(status)):
+            changed = {name for name, (_, one) in found.items() if self._is_changed(name, one)}
+            moved = [*missing, *changed]
+            # Changed files come last: their old content may have moved to a new name.
+            for name in sorted(found, key=changed.__contains__):
+                path, stamp = found[name][0], Stamp.of(found[name][1])
+                if self._is_due(name, stamp):
                     with suppress(FileNotFoundError, _FileChangedError), open(path, "rb") as file:
-                        yield from self._read_checked(file, name, Stamp.of(status), missing)
+                        yield from self._read_checked(file, name, stamp, moved)
             yield Chunk(positions=self._note_missing(missing))
             self._wait(_POLL_S)
 
@@ -115,6 +121,10 @@ class FolderReader:
     def _has_settled(self, name: str, factor: int = 1) -> bool:
         return time.monotonic() - self._seen[name][1] >= self._reading.settle_s * factor
 
+    def _is_changed(self, name: str, status: os.stat_result) -> bool:
+        known = self._positions.get(name)
+        return known is not None and known.stamp.modified_ns != status.st_mtime_ns
+
     def _is_due(self, name: str, stamp: Stamp) -> bool:
         known = self._positions.get(name)
         if known is not None and known.stamp == stamp and known.gone_ms is None:
@@ -124,7 +134,7 @@ class FolderReader:
     def _note_missing(self, missing: list[str]) -> dict[str, Any]:
         changes: dict[str, Position | None] = {}
         now_ms = time.time_ns() // 1_000_000
-        for name in filter(self._has_settled, missing):
+        for name in filter(self._has_settled, self._positions.keys() & missing):
             known = self._positions[name]
             if known.gone_ms is None:
                 changes[name] = replace(known, gone_ms=now_ms)
@@ -142,7 +152,7 @@ class FolderReader:
                 self._positions[name] = position
         return {name: msgspec.to_builtins(position) for name, position in changes.items()}
 
-    def _read_checked(self, file: BinaryIO, name: str, stamp: Stamp, missing: list[str]) -> Chunks:
+    def _read_checked(self, file: BinaryIO, name: str, stamp: Stamp, moved: list[str]) -> Chunks:
         """Read a file, and give its errors their meaning."""
         form = self._reading.format or format_of(name)
         if form is None:
@@ -154,7 +164,7 @@ class FolderReader:
         if is_open and not self._has_settled(name, OPEN_LINE_FACTOR):
             return
         try:
-            yield from self._read(_OpenFile(self._reading, file, name, form, stamp), missing)
+            yield from self._read(_OpenFile(self._reading, file, name, form, stamp), moved)
         except EOFError:
             self._cut_off[name] = stamp
             log.warning("%s lacks its end; the rest is read when the file is complete", name)
@@ -166,9 +176,12 @@ class FolderReader:
             hint = 'name the encoding, as in encoding="cp1252"' if is_encoding else error.hint
             raise ConnectorError(str(error), hint=hint) from None
 
-    def _read(self, file: _OpenFile, missing: list[str]) -> Chunks:
+    def _read(self, file: _OpenFile, moved: list[str]) -> Chunks:
+        """`moved`: the names whose files may have been renamed."""
         name, changes = file.name, dict[str, Position | None]()
         known = self._positions.get(name)
+        if name in moved:
+            moved.remove(name)
         if known is not None and (yield from file.skip(known)):
             if known.gone_ms is not None:
                 log.warning("%s is back; its first %d rows are not read again", name, known.rows)
@@ -179,11 +192,11 @@ class FolderReader:
                 ' or pass on_change="read_again"',
             )
         else:
-            for old_name in missing:
+            for old_name in moved:
                 old = self._positions[old_name]
                 if _may_be_renamed(old_name, old.stamp, file) and (yield from file.skip(old)):
                     log.info("%s was read as %s", name, old_name)
-                    missing.remove(old_name)
+                    moved.remove(old_name)
                     changes[old_name] = None
                     break
             if known is not None and not changes:
@@ -200,7 +213,9 @@ class FolderReader:
 class _OpenFile:
     """The rows of a file, with the count and the digest of those that were taken."""
 
-    def __init__(self, reading: Reading, file: BinaryIO, name: str, form: Format, stamp: Stamp) -> None:
+    def __init__(
+        self, reading: Reading, file: BinaryIO, name: str, form: Format, stamp: Stamp
+    ) -> None:
         self.name = name
         self.stamp = stamp
         self._reading = reading
@@ -249,7 +264,11 @@ class _OpenFile:
                 f"none of the first {len(bad_rows):,} rows fits; {bad_rows[0].place}: {bad_rows[0].error}",
                 hint="if a column has changed, change the value's class; else correct or remove the file",
             )
-        return records, bad_rows, Position(self.stamp, self._count, self._digest.hexdigest(), is_done)
+        return (
+            records,
+            bad_rows,
+            Position(self.stamp, self._count, self._digest.hexdigest(), is_done),
+        )
 
 
 def _check_unchanged(file: BinaryIO, stamp: Stamp) -> None:
@@ -261,7 +280,9 @@ def _check_unchanged(file: BinaryIO, stamp: Stamp) -> None:
 def _may_be_renamed(old_name: str, old: Stamp, file: _OpenFile) -> bool:
     """`mv` and `gzip` keep a file's time. A new delivery of the same rows has another."""
     is_repacked = old_name.endswith(".gz") != file.name.endswith(".gz")
-    return old.modified_ns == file.stamp.modified_ns and (is_repacked or old.size == file.stamp.size)
+    return old.modified_ns == file.stamp.modified_ns and (
+        is_repacked or old.size == file.stamp.size
+    )
 
 
 def _ends_within_a_line(file: BinaryIO, stamp: Stamp) -> bool:

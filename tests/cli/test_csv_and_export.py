@@ -1,0 +1,166 @@
+"""`flowlog produce --format csv` and `flowlog export`."""
+
+import csv
+import gzip
+import io
+import json
+import sys
+from uuid import uuid4
+
+import pytest
+from confluent_kafka import Producer
+
+from flowlog.cli import export, export_files
+from flowlog.cli.export_rows import entry_row
+
+
+@pytest.fixture
+def topic(ask):
+    ask("topics", "create", name := f"t-{uuid4().hex[:8]}", "-p", "1")
+    return name
+
+
+@pytest.fixture
+def attempt(run, flowlog_broker):
+    return lambda *arguments, **options: run("-b", flowlog_broker.bootstrap, *arguments, **options)
+
+
+def test_csv_columns_get_the_type_that_fits_all_their_cells(ask, attempt, topic, tmp_path):
+    text = (
+        "Sales\n\nZip;Id;Phone;Price;Day;Paid;Size;Code\n"
+        "12345;1;+4930123;1.234;01.02.2026;TRUE;1;5\n"
+        "01234;12345678901234567890;+4930124;0,10;25.02.2026;false;2;6\n"
+        "99999;3;+4930125;;;;big;7\n"
+    )
+    (path := tmp_path / "a.csv.gz").write_bytes(gzip.compress(text.encode("utf-16")))
+    options = "--format", "csv", "--key-column", "zip", "--column", "code=text"
+    code, _, err = attempt("produce", topic, str(path), *options)
+
+    assert code == 0
+    assert "the header is line 3" in err
+    assert "line 6: 'big' in column 'Size' is no number" in err
+    assert ask("consume", topic, "-e", "-f", "%k %v").splitlines() == [
+        '12345 {"Zip":"12345","Id":"1","Phone":"+4930123","Price":1234,"Day":"2026-02-01","Paid":true,"Size":"1","Code":"5"}',
+        '01234 {"Zip":"01234","Id":"12345678901234567890","Phone":"+4930124","Price":0.10,"Day":"2026-02-25","Paid":false,"Size":"2","Code":"6"}',
+        '99999 {"Zip":"99999","Id":"3","Phone":"+4930125","Price":null,"Day":null,"Paid":null,"Size":"big","Code":"7"}',
+    ]
+
+
+def test_a_csv_file_with_a_problem_writes_nothing_and_names_the_option(ask, attempt, topic):
+    for text, line, option in [
+        ("a,b\nx,2026-01-01\ny,01/02/2026\n", "line 3", "--dates 'day-first'"),
+        ("a;b\nx;1\ny;1,234\n", "line 3", "--decimal '.' or --decimal ','"),
+        (b"a,b\nx,1\nK\xf6ln,2\n", "line 3", "--encoding"),
+        ("a,b\nx,1\ny\nz,3\n", "line 3", "--skip-bad-rows"),
+    ]:
+        code, _, err = attempt("produce", topic, "--format", "csv", stdin=text)
+        assert (code, line in err, option in err) == (1, True, True), err
+    ask("produce", topic, "--format", "csv", "--skip-bad-rows", stdin=text)
+    assert ask("consume", topic, "-e") == '{"a":"x","b":1}\n{"a":"z","b":3}\n'
+    assert attempt("produce", topic, "--decimal", ",")[0] == 2
+
+
+@pytest.fixture
+def mixed(topic, flowlog_broker):
+    producer = Producer({"bootstrap.servers": flowlog_broker.bootstrap})
+    for key, value in [
+        ("a", b'{"n": 1, "big": 12345678901234567890123, "text": "=1+1", "x": 1.10}'),
+        ("b", b'{"n": -2, "text": "a\\r\\nb", "_key": 5, "late": {"k":\n[1]}, "x": NaN}'),
+        (b"\xff", b"\xfe"),
+        ("a", None),
+        (None, b"007"),
+    ]:
+        producer.produce(topic, value, key)
+    assert producer.flush(60) == 0
+    return topic
+
+
+def test_csv_has_every_column_and_no_formula_and_loses_nothing(attempt, ask, mixed, tmp_path):
+    code, _, err = attempt("export", mixed, str(path := tmp_path / "out.csv"))
+
+    with path.open(newline="") as file:
+        rows = [{name: cell for name, cell in row.items() if cell} for row in csv.DictReader(file)]
+    assert [
+        (row.pop("_offset"), row.pop("_partition"), row.pop("_timestamp")[-1]) for row in rows
+    ] == [(str(offset), "0", "Z") for offset in range(5)]
+    assert rows == [
+        {"_key": "a", "n": "1", "big": "12345678901234567890123", "text": "'=1+1", "x": "1.10"},
+        {
+            "_key": "b",
+            "n": "-2",
+            "text": "a\r\nb",
+            "value._key": "5",
+            "late": '{"k": [1]}',
+            "x": "NaN",
+        },
+        {"_key_base64": "/w==", "_value_base64": "/g=="},
+        {"_key": "a", "_deleted": "true"},
+        {"value": "007"},
+    ]
+    assert code == 0
+    assert "1 value could not be decoded" in err
+    assert f"offset 2 of {mixed}-0" in err
+    options = "--format", "csv", "--to", "1", "--values-only", "--keep-formulas"
+    assert (
+        ask("export", mixed, *options) == "n,big,text,x\r\n1,12345678901234567890123,=1+1,1.10\r\n"
+    )
+
+
+def test_json_lines_keep_their_digits_and_parquet_has_exact_types(ask, mixed, tmp_path):
+    import pyarrow.parquet
+
+    ask("export", mixed, str(path := tmp_path / "out.jsonl.gz"), "--values-only")
+    lines = gzip.decompress(path.read_bytes()).splitlines()
+    assert lines[0] == b'{"n":1,"big":12345678901234567890123,"text":"=1+1","x":1.10}'
+    assert len(list(map(json.loads, lines))) == 5
+
+    ask("export", mixed, str(path := tmp_path / "out.parquet"))
+    table = pyarrow.parquet.read_table(path)
+    types = [str(table[name].type) for name in ("_timestamp", "n", "big", "x", "_deleted")]
+    assert types == ["timestamp[ms, tz=UTC]", "int64", "string", "double", "bool"]
+    assert table["n"].to_pylist() == [1, -2, None, None, None]
+
+
+def test_an_export_leaves_out_aborted_records(ask, topic, flowlog_broker):
+    producer = Producer({"bootstrap.servers": flowlog_broker.bootstrap, "transactional.id": topic})
+    producer.init_transactions(60)
+    for value, end in [("no", producer.abort_transaction), ("yes", producer.commit_transaction)]:
+        producer.begin_transaction()
+        producer.produce(topic, value)
+        producer.flush(60)
+        end(60)
+    producer.begin_transaction()  # It can write only when the last marker is there.
+    producer.produce(topic, "open")
+    producer.flush(60)
+    assert ask("export", topic, "--values-only") == '{"value":"yes"}\n'
+    producer.abort_transaction(60)
+
+
+def test_a_failed_export_keeps_the_old_file(attempt, mixed, tmp_path, monkeypatch):
+    (path := tmp_path / "out.csv").write_text("old")
+    monkeypatch.setattr(export_files, "COLUMNS_MAX", 8)
+    code, _, err = attempt("export", mixed, str(path))
+    assert (code, "different fields" in err) == (1, True)
+    assert (list(tmp_path.iterdir()), path.read_text()) == ([path], "old")
+
+
+def test_a_terminal_shows_progress(attempt, mixed, tmp_path, monkeypatch):
+    class Terminal(io.StringIO):
+        def isatty(self):
+            return True
+
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr(sys, "stderr", terminal := Terminal())
+    attempt("export", mixed, str(tmp_path / "out.jsonl"))
+    attempt("produce", mixed, "--format", "csv", stdin="a\nx\ny\n")
+    assert "5 of 5" in terminal.getvalue()
+    assert "2 of 2" in terminal.getvalue()
+
+
+def test_a_tables_values_are_spread_over_columns(run, monkeypatch):
+    entries = [{"key": "a", "value": {"n": 1}}, {"key": "b", "value": {"n": 2, "key": "k"}}]
+    monkeypatch.setattr(export, "all_entries", lambda http, table: entries)
+    assert run("export", "totals", "--table", "--format", "csv")[1].split() == [
+        *("key,n,value.key", "a,1,", "b,2,k")
+    ]
+    assert entry_row({"key": 1, "value": [1]}) == {"key": b"1", "value": b"[1]"}

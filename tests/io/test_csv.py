@@ -1,0 +1,235 @@
+"""CSV as people save it, through the files source."""
+
+import csv
+import io
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import flowlog as fl
+from flowlog.io.csv_table import CsvError, CsvOptions, CsvTable
+from tests.io.driving import Driver
+
+
+@dataclass
+class Sale:
+    order_id: str
+    price: float
+    day: date
+
+
+SALES = [Sale("007", 1234.5, date(2026, 3, 25)), Sale("Köln", -2.0, date(2026, 1, 2))]
+PLAIN = "order_id,price,day\n007,1234.5,2026-03-25\nKöln,-2,2026-01-02\n"
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(data, value=Sale, **options):
+        path = tmp_path / "sales.csv"
+        path.write_bytes(data.encode() if isinstance(data, str) else data)
+        driver = Driver(fl.io.files(path, value=value, settle="0s", **options))
+        driver.poll()
+        driver.stop()
+        return driver
+
+    return read
+
+
+@pytest.fixture
+def cells(read):
+    def cells(kind, *texts, separator=";", **options):
+        rows = "".join(f'1{separator}"{text}"\n' for text in texts)
+        driver = read(f"n{separator}x\n{rows}", msgspec.defstruct("Row", [("x", kind)]), **options)
+        return [row.x for row in driver.values] + [str(bad.error) for bad in driver.bad_rows]
+
+    return cells
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        PLAIN,
+        PLAIN.rstrip(),
+        PLAIN.replace("\n", "\r"),
+        PLAIN.replace("\n", "\r\n").encode("utf-8-sig"),
+        PLAIN.replace(",", "\t").encode("utf-16"),
+        PLAIN.replace(",", "|"),
+        PLAIN.replace(",", ", "),
+        PLAIN.replace("\n", ",\n") + ",,,\n",
+        PLAIN.replace("\n", "\n\n  \n"),
+        PLAIN.replace("Köln", "order_id,price,day\nKöln"),
+        "sep=#\n" + PLAIN.replace(",", "#"),
+        'Sales, 2026\nprice,in EUR\n\n"Order ID ",PRICE,Day\n' + PLAIN.partition("\n")[2],
+        "day;x;price;order_id\n25.03.2026;;1.234,5;007\n02.01.2026;;-2,00;Köln\n",
+        'order_id,price,day\n007,"1,234.50",3/25/2026\nKöln,(2),1/2/2026\n',
+        "order_id;price;day\n007;1\u00a0234,5;25 Mar 2026\nKöln;\u22122;January 2, 2026\n",
+    ],
+)
+def test_the_same_table_is_read_however_it_was_saved(read, data):
+    driver = read(data)
+    assert (driver.values, driver.bad_rows) == (SALES, [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "texts", "options", "expected"),
+    [
+        (float, ["1,234", "2,5"], {}, [1.234, 2.5]),
+        (float, ["1,234", "2.5"], {}, [1234, 2.5]),
+        (float, ["1.234", "0,125"], {}, [1234, 0.125]),
+        (float, ["1.234"], {"separator": ","}, [1.234]),
+        (float, ["1.234", "1.234,5"], {"separator": ","}, [1234, 1234.5]),
+        (int, ["1,234"], {"decimal": "."}, [1234]),
+        (
+            int,
+            ["12345678901234567890", "12,0", "1'000", "12,34,567"],
+            {},
+            [12345678901234567890, 12, 1000, 1234567],
+        ),
+        (Decimal, ["0,10", "5-"], {}, [Decimal("0.10"), -5]),
+        (float | None, ["", "N/A", "inf"], {}, [None, None, float("inf")]),
+        (str | None, ["", "NA", " a\r\nb "], {}, [None, "NA", " a\r\nb "]),
+        (bool, ["TRUE", "no"], {}, [True, False]),
+        (date, ["01/02/2026"], {"dates": "month-first"}, [date(2026, 1, 2)]),
+        (date, ["1/2/26", "20260304"], {"dates": "%d/%m/%y"}, [date(2026, 2, 1), date(2026, 3, 4)]),
+        (datetime, ["3/25/2026 12:05 AM"], {}, [datetime(2026, 3, 25, 0, 5)]),
+        (datetime, ["2026-03-25 15:00:00+01"], {}, [datetime(2026, 3, 25, 14, tzinfo=UTC)]),
+        (time, ["2:30 pm"], {}, [time(14, 30)]),
+        (list[int], ["[1, 2]"], {}, [[1, 2]]),
+    ],
+)
+def test_a_cell_is_read_by_its_type_and_its_column(cells, kind, texts, options, expected):
+    assert cells(kind, *texts, **options) == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "texts", "message", "hint"),
+    [
+        (
+            float,
+            ["7", "1,234"],
+            r"line 3: '1,234' in column 'x' may be 1234 or 1\.234",
+            "decimal='.'",
+        ),
+        (int, ["1.000"], "may be 1.000 or 1000", "decimal=','"),
+        (float, ["1,5", "2.5", "1,234"], "has both forms", "decimal="),
+        (date, ["01/02/2026"], "may be 2026-02-01 or 2026-01-02", "dates='day-first'"),
+    ],
+)
+def test_a_cell_with_two_meanings_stops_the_source(cells, kind, texts, message, hint):
+    with pytest.raises(fl.io.ConnectorError, match=message) as raised:
+        cells(kind, *texts)
+    assert hint in raised.value.hint
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "options", "problem"),
+    [
+        (int, "1.23457E+15", {}, "exponent"),
+        (int, "1,5", {}, "not a whole number"),
+        (float, "9007199254740993", {}, "does not fit a float"),
+        (float, "1e999", {}, "does not fit a float"),
+        (float, "10²", {}, "not a number"),
+        (float, "1,5", {"decimal": "."}, "not a number with decimal='.'"),
+        (float, "", {}, "null"),
+        (date, "46106", {}, "not a date"),
+        (date, "31/02/2026", {}, "not a date"),
+        (date, "2026-03-25 10:00", {}, "has a time of day"),
+        (date, "3/25/2026", {"dates": "day-first"}, "not a date with"),
+    ],
+)
+def test_a_cell_is_never_turned_into_another_value(cells, kind, text, options, problem):
+    (error,) = cells(kind, text, **options)
+    assert problem in error
+
+
+def test_bad_rows_name_their_line_and_spoil_no_other(read, tmp_path):
+    driver = read(
+        'order_id,price,day\n"a\nb",1,2026-01-02\n"open,2,2026-01-02\nc,3,2026-01-02\n'
+        'd,4\n"e",5,2026-01-02\nf,6,5,2026-01-02\nTotal,21,\n'
+    )
+    assert [sale.price for sale in driver.values] == [1, 3, 5]
+    assert [bad.place for bad in driver.bad_rows] == [
+        f"{tmp_path}/sales.csv:{n}" for n in (4, 6, 8, 9)
+    ]
+    assert driver.bad_rows[1].raw == b"d,4"
+    assert "totals" in str(driver.bad_rows[3].error)
+
+
+def test_an_encoding_is_named_and_not_guessed(read):
+    with pytest.raises(fl.io.ConnectorError, match="line 3: not UTF-8") as raised:
+        read(PLAIN.encode("cp1252"))
+    assert "encoding=" in raised.value.hint
+    assert read(PLAIN.encode("cp1252"), encoding="cp1252").values == SALES
+
+
+@dataclass
+class Note:
+    id: int
+    tags: list[str] = field(default_factory=list)
+
+
+class NoteStruct(msgspec.Struct, rename="upper"):
+    id: int
+    tags: list[str] = []
+
+
+class NoteModel(pydantic.BaseModel):
+    id: int
+    tags: list[str] = []
+
+
+@pytest.mark.parametrize("cls", [Note, NoteStruct, NoteModel])
+def test_a_default_stands_for_a_missing_column_but_not_for_a_renamed_one(read, cls):
+    assert read("id\n1\n", cls).values == read("id,tags\n1,\n", cls).values == [cls(id=1)]
+    with pytest.raises(fl.io.ConnectorError, match=r"(?i)no column 'tags'; it has 'id', 'labels'"):
+        read("id,labels\n1,[]\n", cls)
+    with pytest.raises(fl.io.ConnectorError, match=r"(?i)no column 'id'"):
+        read("tags\n[]\n", cls)
+
+
+def test_columns_gives_a_field_another_column_or_none(read):
+    driver = read("Nr. (intern),x\n4,y\n", Note, columns={"id": "nr (intern)", "tags": None})
+    assert driver.values == [Note(4)]
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        ("a;b\n1,5;2,5\n3,5;4,5\n", ["a", "b"]),
+        ("Report,,\nmade by,,\n,,\na,b,c\nx,y,z\n", ["a", "b", "c"]),
+        (",a,b\n0,x,y\n", ["", "a", "b"]),
+        ("name\nAda Lovelace\n", ["name"]),
+        ("1,2\n3,4\n", "should name the columns"),
+        ("a,,c\nx,y,z\n", "does not name all columns"),
+        ("a;b,c\nx;y,z\n", "separator of t may be"),
+    ],
+)
+def test_without_a_class_the_header_is_found_by_the_shape_of_the_rows(text, names):
+    def table():
+        return CsvTable(lambda: iter([text.encode()]), "t", CsvOptions())
+
+    if isinstance(names, str):
+        with pytest.raises(CsvError, match=names):
+            table()
+    else:
+        assert table().names == names
+
+
+@given(
+    st.lists(st.text('ab ,;"\r\n\té\u2028', max_size=6), max_size=6),
+    st.sampled_from(",;\t"),
+    st.integers(4, 9),
+)
+def test_any_text_that_the_csv_module_writes_is_read_back(texts, separator, size):
+    rows = [[str(at), text] for at, text in enumerate(texts)]
+    csv.writer(out := io.StringIO(), delimiter=separator).writerows([["n", "x"], *rows])
+    data = out.getvalue().encode()
+    blocks = [data[at : at + size] for at in range(0, len(data), size)]
+    table = CsvTable(lambda: iter(blocks), "t", CsvOptions(), ["n", "x"])
+    assert [row.cells for row in table.rows()] == rows
