@@ -17,6 +17,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, METADATA_TOPIC, NewTopic, check_name
 from flowlog.broker.controller.image import NO_LEADER, TopicImage
+from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.answers import (
     CLUSTER_OPERATIONS,
     NOT_REQUESTED,
@@ -43,6 +44,8 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 async def _create_then_answer(names: list[str], request: Any, context: RequestContext) -> Any:
     outcomes = await context.services.topics.create([NewTopic(name) for name in names])
+    created_count = sum(one.partition_count for one in outcomes if not isinstance(one, KafkaError))
+    throttling.admit_mutation(context, created_count, may_refuse=False)
     refused = {
         name: outcome.error_code
         for name, outcome in zip(names, outcomes, strict=True)
