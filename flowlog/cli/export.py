@@ -141,7 +141,7 @@ def _read_topic(
 
     cluster = options.current().cluster()
     watch = TopicChecks(cluster, [topic], group=None, follows_growth=False)
-    wanted = partitions_of(cluster, topic, only=given["numbers"])
+    wanted = list(partitions_of(cluster, topic, only=given["numbers"]))
     starts, ends = read_bounds(
         cluster, wanted, given["start"] or "start", given["stop"] or "end", False
     )

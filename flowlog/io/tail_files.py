@@ -7,7 +7,7 @@ import os
 import re
 import zlib
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -18,6 +18,7 @@ import msgspec
 from .files_pattern import regular_files
 
 SAMPLE_BYTES: Final = 1024
+GZIP_ERRORS: Final = (EOFError, gzip.BadGzipFile, zlib.error)
 UNREADABLE_SUFFIXES: Final = (".zst", ".xz", ".bz2", ".zip", ".lz4")
 
 _ROTATED: Final = (
@@ -77,6 +78,16 @@ class LogFile:
     def head(self) -> bytes:
         return self.before(SAMPLE_BYTES)
 
+    @cached_property
+    def is_cut_off(self) -> bool:
+        """Whether it is compressed, and cannot be read to its end."""
+        try:
+            if self.is_packed:
+                self.before(2**62)
+        except GZIP_ERRORS:
+            return True
+        return False
+
     def before(self, offset: int) -> bytes:
         """The sample that ends at the offset. It is shorter if the file is."""
         start = max(offset - SAMPLE_BYTES, 0)
@@ -90,8 +101,9 @@ class LogFile:
 
     def is_early_copy(self, position: Position) -> bool:
         """Whether it is a copy that was made before the last lines that were read."""
-        is_short = len(self.before(position.offset)) < min(position.offset, SAMPLE_BYTES)
-        return is_short and bool(self.head) and position.head.startswith(self.head)
+        if not (self.is_rotated and self.head and position.head.startswith(self.head)):
+            return False
+        return len(self.before(position.offset)) < min(position.offset, SAMPLE_BYTES)
 
     def repeats(self, other: LogFile) -> bool:
         """Whether rotation is making it from the other file, by copying or compressing."""
@@ -134,3 +146,47 @@ def _possible_logs(folder: str, name: str) -> Iterator[str]:
     for pattern in _ROTATED:
         if found := pattern.fullmatch(name):
             yield os.path.join(folder, found[1] + found[2])
+
+
+def match_files(
+    positions: Mapping[str, Position],
+    last: Mapping[str, LogFile],
+    by_log: Mapping[str, list[LogFile]],
+    since_ns: int,
+) -> dict[str, LogFile]:
+    """The file of each position that has one. `last` is the last result; an unchanged file stays.
+
+    Each rule is weaker than the one before, and takes only what that has left.
+    """
+    free = {file.path: file for files in by_log.values() for file in files}
+    matches = {name: free.pop(one.path) for name, one in last.items() if free.get(one.path) is one}
+    by_inode = {file.status.st_ino: [file] for file in free.values()}
+
+    def same_inode(position: Position) -> list[LogFile]:
+        found = by_inode.get(position.inode, [])
+        if not position.offset:  # Any content fits it.
+            return [one for one in found if one.path == position.log and not position.is_rotated]
+        return [one for one in found if one.path != position.log or not position.is_rotated]
+
+    def copies(position: Position) -> list[LogFile]:
+        """One that is not rotated is the same log on another disk."""
+        kin = by_log.get(position.log, []) if position.offset else []
+        kin = [file for file in kin if file.is_rotated or not position.is_rotated]
+        return sorted(kin, key=lambda one: (not one.is_rotated, one.is_packed, -one.stamp[2]))
+
+    def recent_copies(position: Position) -> list[LogFile]:
+        return [file for file in copies(position) if file.status.st_mtime_ns > since_ns]
+
+    surest_first = sorted(positions.items(), key=lambda item: -item[1].offset)
+    for candidates, fits in (
+        (same_inode, LogFile.has),
+        (copies, LogFile.has),
+        (recent_copies, LogFile.is_early_copy),
+    ):
+        for name, position in surest_first:
+            for file in () if name in matches else candidates(position):
+                with suppress(*GZIP_ERRORS):  # It may be being compressed.
+                    if file.path in free and fits(file, position):
+                        matches[name] = free.pop(file.path)
+                        break
+    return matches

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import gzip
 import os
 import time
-import zlib
 from collections import defaultdict
 from collections.abc import Callable, Generator
 from contextlib import suppress
@@ -19,18 +17,18 @@ from msgspec.structs import replace
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
 
 from .files_pattern import FilePattern, log, path_text
-from .tail_files import UNREADABLE_SUFFIXES, LogFile, Position, log_files
+from .tail_files import GZIP_ERRORS, UNREADABLE_SUFFIXES, LogFile, Position, log_files, match_files
 from .tail_lines import Piece, blocks_after, position_at_end
 
 QUIET_S: Final = 5.0
 """After so long without a change, a rotated file is taken to be complete."""
-FORGET_S: Final = 3600.0
+REPLACED_KEEP_S: Final = 60.0
+MISSING_KEEP_S: Final = 7 * 86_400.0
 HELD_MAX: Final = 128
 """So many logs are kept open, to be read to their end if they are deleted or moved away."""
 _POLL_S: Final = 0.25
 _SINCE: Final = "since"
 """The position that holds the time of the newest rotated file at the first start."""
-_DAMAGE: Final = (EOFError, gzip.BadGzipFile, zlib.error)
 
 Chunks = Generator[Chunk[Any, Any], None, None]
 
@@ -91,7 +89,7 @@ class Follower:
         by_log: dict[str, list[LogFile]] = defaultdict(list)
         for file in files:
             by_log[file.log].append(file)
-        self._files = self._matches(files, by_log)
+        self._files = match_files(self._positions, self._files, by_log, self._since_ns or 0)
         for name, position in list(self._positions.items()):
             if name not in self._files:
                 self._note_lost(name, position, by_log[position.log])
@@ -124,59 +122,19 @@ class Follower:
         times = [file.status.st_mtime_ns for file in files if not file.is_in_pattern]
         self._since_ns = self._changes[_SINCE] = max(times, default=0)
 
-    def _matches(
-        self, files: list[LogFile], by_log: dict[str, list[LogFile]]
-    ) -> dict[str, LogFile]:
-        """Each rule is weaker than the one before, and takes only what that has left."""
-        free = {file.path: file for file in files}
-        matches = {name: one for name, one in self._files.items() if free.get(one.path) is one}
-        for file in matches.values():
-            del free[file.path]
-        by_inode = {file.status.st_ino: [file] for file in free.values()}
-
-        def copies(position: Position) -> list[LogFile]:
-            """A file that is not rotated can only be the same log on another disk."""
-            kin = by_log[position.log] if position.offset else []
-            kin = [file for file in kin if file.is_rotated or not position.is_rotated]
-            return sorted(kin, key=lambda one: (not one.is_rotated, one.is_packed, -one.stamp[2]))
-
-        def same_inode(position: Position) -> list[LogFile]:
-            found = by_inode.get(position.inode, [])
-            return [one for one in found if not position.is_rotated or one.path != position.log]
-
-        for candidates, fits in (
-            (same_inode, LogFile.has),
-            (copies, LogFile.has),
-            (copies, self._is_early_copy),
-        ):
-            for name, position in self._positions.items():
-                for file in () if name in matches else candidates(position):
-                    with suppress(*_DAMAGE):  # It may be being compressed.
-                        if file.path in free and fits(file, position):
-                            matches[name] = free.pop(file.path)
-                            break
-        return matches
-
-    def _is_early_copy(self, file: LogFile, position: Position) -> bool:
-        return file.is_rotated and self._is_recent(file) and file.is_early_copy(position)
-
-    def _is_recent(self, file: LogFile) -> bool:
-        return file.status.st_mtime_ns > (self._since_ns or 0)
-
     def _is_new(self, file: LogFile, kin: list[LogFile]) -> bool:
         """A copy that rotation makes is not: the position moves to it when its original goes."""
-        if not file.status.st_size or not (file.is_in_pattern or self._is_recent(file)):
+        is_recent = file.status.st_mtime_ns > (self._since_ns or 0)
+        if not file.status.st_size or not (file.is_in_pattern or is_recent):
             return False
         if file.is_rotated and any(file.repeats(one) for one in kin if one is not file):
             return False
-        try:
-            if file.is_packed:
-                file.before(2**62)
-        except _DAMAGE:
-            return False
-        return True
+        if file.is_cut_off and time.monotonic() - self._seen[file.path][1] > QUIET_S:
+            raise ConnectorError(f"{file.path} is damaged or lacks its end", hint="move it away")
+        return not file.is_cut_off
 
     def _note_lost(self, name: str, position: Position, kin: list[LogFile]) -> None:
+        """A position is kept for long if its whole log is missing, as on a disk that is not mounted."""
         if name in self._held and (file := self._moved_away(name, position)):
             self._files[name] = file
             return
@@ -187,11 +145,13 @@ class Follower:
                 position.log,
                 position.offset,
             )
-        if time.monotonic() - self._lost_s.setdefault(name, time.monotonic()) > FORGET_S:
+        is_replaced = any(not file.is_rotated for file in kin)
+        lost_s = time.monotonic() - self._lost_s.setdefault(name, time.monotonic())
+        if not position.offset or lost_s > (REPLACED_KEEP_S if is_replaced else MISSING_KEEP_S):
             del self._positions[name], self._lost_s[name]
             self._read_to_end.pop(name, None)
             self._changes[name] = None
-        elif not position.is_rotated and any(not file.is_rotated for file in kin):
+        elif is_replaced and not position.is_rotated:
             self._store(name, replace(position, is_rotated=True))
 
     def _moved_away(self, name: str, position: Position) -> LogFile | None:
@@ -199,7 +159,8 @@ class Follower:
         held = self._held[name]
         assert held.descriptor is not None
         file = LogFile("", held.log, os.fstat(held.descriptor), True, descriptor=held.descriptor)
-        if self._read_to_end.get(name) != (file.stamp, True) and file.has(position):
+        is_read = self._read_to_end.get(name) == (file.stamp, True)
+        if position.offset and not is_read and file.has(position):
             return file
         self._release(name)
         return None
@@ -229,17 +190,17 @@ class Follower:
         self._hold(name, file)
         position = self._positions[name]
         here = replace(position, log=file.log, inode=file.status.st_ino, is_rotated=file.is_rotated)
-        if here != position:
+        if file.descriptor is None and here != position:  # A file that has left may come back.
             self._store(name, here)
         if self._read_to_end.get(name) == (file.stamp, is_complete):
             return
         try:
             for start, data, after in blocks_after(
-                file, here, self._following.max_line_bytes, is_complete
+                file, self._positions[name], self._following.max_line_bytes, is_complete
             ):
                 self._store(name, after)
                 yield self._chunk(file, start, data, is_cut=isinstance(data, Piece))
-        except _DAMAGE as error:
+        except GZIP_ERRORS as error:
             raise ConnectorError(f"{file.path} is damaged: {error}", hint="move it away") from None
         self._read_to_end[name] = file.stamp, is_complete
 

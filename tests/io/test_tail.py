@@ -74,7 +74,9 @@ def log_in(tmp_path):
 
 
 @pytest.mark.parametrize("pattern", ["*.log", "app.log*"])
-@pytest.mark.parametrize("seed", range(int(os.environ.get("FLOWLOG_EXAMPLES", "1")) * 10))
+@pytest.mark.parametrize(
+    "seed", range(125, 125 + int(os.environ.get("FLOWLOG_EXAMPLES", "1")) * 10)
+)
 def test_each_line_is_read_once_and_in_order_through_rotations_and_restarts(log_in, pattern, seed):
     rng, log, written = random.Random(seed), log_in(pattern), []
     log.write("")
@@ -160,6 +162,17 @@ def test_a_program_may_write_on_after_its_log_is_moved_or_deleted(log_in, monkey
     assert log.poll() == ["a", "b"]
     monkeypatch.setattr(tail_reading, "QUIET_S", -1)
     assert log.poll() == ["a", "b", "last"]
+
+
+def test_a_log_that_is_away_for_a_while_is_not_read_again(log_in):
+    log = log_in()
+    log.write("a\n")
+    log.poll()
+    log.path.rename(log.folder / "away")
+    log.poll()
+    (log.folder / "away").rename(log.path)
+    log.write("b\n")
+    assert log.poll() == ["a", "b"]
 
 
 def test_invalid_bytes_are_escaped_and_a_long_line_comes_in_whole_characters(log_in):
