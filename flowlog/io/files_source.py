@@ -125,7 +125,9 @@ class _FileSource:
             row = decode(data)
             return Rec(row, key_of(row), None, None)
 
-        self.info = SourceInfo(description=pattern.text, value=value, key=key_type)
+        self.info = SourceInfo(
+            description=pattern.text, value=value, key=key_type, checks_values=not callable(key)
+        )
         self._reading = Reading(
             pattern=pattern,
             format=form,

@@ -74,9 +74,8 @@ def tail(
         max_line_bytes=max_bytes,
         starts_at_end=start == "latest",
     )
-    return _TailSource(
-        SourceInfo(description=following.pattern.text, value=value, key=str), following
-    )
+    info = SourceInfo(description=following.pattern.text, value=value, key=str, checks_values=True)
+    return _TailSource(info, following)
 
 
 @dataclass(frozen=True, slots=True)
