@@ -203,20 +203,16 @@ def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
-    """In CSV, a value's fields have a column each. Else it is one cell of JSON."""
-    if options.current().output == "csv" and any(type(one.get("value")) is dict for one in entries):
+    """In CSV, a value's fields have a column each. In a table, they are one cell of JSON."""
+    names = [name for name in COLUMNS if any(name in entry for entry in entries)]
+    rows = [{name: entry.get(name) for name in names} for entry in entries]
+    if options.current().output == "csv" and any(type(row.get("value")) is dict for row in rows):
         from .export_rows import cell_text, entry_row
 
-        rows = [{name: cell_text(cell) for name, cell in entry_row(one).items()} for one in entries]
-        names = list(dict.fromkeys(name for row in rows for name in row))
-        emit(
-            options.current(),
-            list(map(Column, names)),
-            [dict.fromkeys(names) | one for one in rows],
-        )
-        return
-    names = [name for name in COLUMNS if any(name in entry for entry in entries)]
-    rows = [{name: _cell_value(entry.get(name)) for name in names} for entry in entries]
+        spread = list(map(entry_row, rows))
+        names = list(dict.fromkeys(name for row in spread for name in row))
+        rows = [{name: cell_text(row.get(name, b"null")) for name in names} for row in spread]
+    rows = [{name: _cell_value(value) for name, value in row.items()} for row in rows]
     emit(options.current(), [Column(name) for name in names or ("key", "value")], rows)
 
 

@@ -10,8 +10,7 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer
 
-from flowlog.cli import export, export_files
-from flowlog.cli.export_rows import entry_row
+from flowlog.cli import export_files, state
 
 
 @pytest.fixture
@@ -159,8 +158,8 @@ def test_a_terminal_shows_progress(attempt, mixed, tmp_path, monkeypatch):
 
 def test_a_tables_values_are_spread_over_columns(run, monkeypatch):
     entries = [{"key": "a", "value": {"n": 1}}, {"key": "b", "value": {"n": 2, "key": "k"}}]
-    monkeypatch.setattr(export, "all_entries", lambda http, table: entries)
-    assert run("export", "totals", "--table", "--format", "csv")[1].split() == [
-        *("key,n,value.key", "a,1,", "b,2,k")
-    ]
-    assert entry_row({"key": 1, "value": [1]}) == {"key": b"1", "value": b"[1]"}
+    answer = {"entries": entries, "next": None}
+    monkeypatch.setattr(state, "query_worker", lambda *_, **__: answer)
+    expected = ["key,n,value.key", "a,1,", "b,2,k"]
+    assert run("export", "totals", "--table", "--format", "csv")[1].split() == expected
+    assert run("state", "scan", "totals", "-o", "csv")[1].split() == expected
