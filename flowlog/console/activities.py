@@ -12,9 +12,14 @@ from dataclasses import replace
 from typing import Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.groups import list_groups
+from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.reading import TIMEOUT_S, activity_of, connector_workers
+from flowlog.streams.runtime.activity.reading import (
+    TIMEOUT_S,
+    activity_of,
+    connector_workers,
+    other_addresses,
+)
 from flowlog.streams.runtime.activity.summary import AppActivity
 from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.kafka.positions import decode_position
@@ -49,8 +54,11 @@ class Activities:
                 own.add(json.loads(answer)["app"])
         groups = sample.read_groups()
         apps = {name: one for name, one in groups.items() if one.is_app or name in own}
-        for name in connector_workers(self._cluster, groups).keys() - apps.keys():
-            apps[name] = groups.get(name) or _without_steps(name, groups)
+        known = tuple(f"{name_and_version(name)[0]}." for name in apps)
+        others = [name for name in groups if not name.startswith(known)]
+        with suppress(ClientError):  # A silent coordinator must not hide the other apps.
+            for name in connector_workers(self._cluster, others):
+                apps[name] = groups.get(name) or _without_steps(name, groups)
         return apps
 
     def group_of(self, sample: Sample, app: str) -> GroupSample:
@@ -76,8 +84,7 @@ class Activities:
             positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
             before = kept[0][1] if kept else None
             access = self._cluster.settings.http
-            groups = (one.group_id for one in list_groups(self._cluster))
-            known = [*self._workers, *connector_workers(self._cluster, groups, app).get(app, ())]
+            known = [*self._workers, *other_addresses(self._cluster, app, members, positions)]
             activity = activity_of(app, members, positions, before, known, access=access)
             self._readings[app] = [*kept, (time.monotonic(), activity)]
             return activity

@@ -15,6 +15,7 @@ import msgspec
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
+from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember, list_groups
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.runtime.admin.inventory import members_of
@@ -67,6 +68,19 @@ def connector_workers(
     return found
 
 
+def other_addresses(
+    cluster: Cluster, app: str, members: Collection[GroupMember], positions: Iterable[TaskPosition]
+) -> Collection[str]:
+    """Those of the app's connectors, if its commits do not name every worker."""
+    if members and {one.member_id for one in members} <= {one.member for one in positions}:
+        return ()
+    try:
+        groups = [one.group_id for one in list_groups(cluster)]
+        return connector_workers(cluster, groups, app).get(app, ())
+    except ClientError:  # The list needs every broker; the rest of a reading does not.
+        return ()
+
+
 def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> AppActivity:
     """One app, by its application id. Rates cover the time since `before`; a few seconds are best.
 
@@ -75,8 +89,7 @@ def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> A
     """
     members = members_of(cluster, app)
     positions = committed_positions(cluster, app).values() if members else ()
-    groups = (one.group_id for one in list_groups(cluster))
-    addresses = connector_workers(cluster, groups, app).get(app, ())
+    addresses = other_addresses(cluster, app, members, positions)
     return activity_of(app, members, positions, before, addresses, access=cluster.settings.http)
 
 

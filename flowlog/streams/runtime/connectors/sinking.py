@@ -146,6 +146,8 @@ class _SinkFeeder:
         """Of the partitions that are read to their end, and whose end is not committed yet."""
         self._done: dict[int, int] = {}
         """Offsets to commit."""
+        self._behind = set(member.partitions)
+        """Those that have not been written to their end. An idle one shows nothing of the target."""
 
     def run(self) -> None:
         try:
@@ -246,6 +248,8 @@ class _SinkFeeder:
         """Count the markers at the end of a written partition as done, so that its lag reaches zero."""
         for partition in self._ends.keys() - self._waiting.keys():
             self._done[partition] = max(self._ends.pop(partition), self._stored.get(partition, 0))
+            self._behind.discard(partition)
+        if not self._behind or self._status.state == "standby":
             self._status.state, self._status.error = "running", ""
 
     def _commit(self) -> None:
