@@ -7,6 +7,7 @@ import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -18,8 +19,9 @@ from flowlog.client.group_offsets import group_lag
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
-from flowlog.streams.runtime.connectors.sinking import start_offset
-from flowlog.streams.runtime.ports import Committed
+from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
+from flowlog.streams.runtime.connectors.turn import Turn
+from flowlog.streams.runtime.ports import Committed, Polled
 from tests.e2e.waiting import wait_until
 
 FLOWLOG = sys.executable, "-m", "flowlog"
@@ -191,6 +193,22 @@ def test_a_registry_that_is_away_makes_no_bad_row(broker, tmp_path):
     with running(app, broker, tmp_path):
         wait_until(lambda: len(sink.rows) == 2, what="written")
     assert sink.rows == [(None, "a"), (None, "b")]
+
+
+def test_an_idle_partition_does_not_hide_that_a_sink_is_retrying():
+    sink, stop = _declared_sink(owns_topic=False), threading.Event()
+    polls = [Polled(ends={("sales", 0): 0}), Polled(ends={("sales", 1): 0}), Polled()]
+    status, states = SimpleNamespace(state="retrying"), []
+
+    def poll(*_, **__):
+        states.append(status.state)
+        if len(polls) == 1:
+            stop.set()
+        return polls.pop(0)
+
+    member = SimpleNamespace(partitions=[0, 1], rebalance_count=0, poll=poll, commit=list)
+    _SinkFeeder(sink, Turn(None, member, stop), member, None, {}, None, status).run()
+    assert states == ["retrying", "retrying", "running"]
 
 
 def _totals(name, sink, **options):

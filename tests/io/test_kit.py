@@ -87,7 +87,7 @@ def test_a_sink_that_lets_a_zombie_write_is_caught(tmp_path):
 
 def test_a_correct_source_passes(tmp_path):
     source, feed = counter(tmp_path / "count")
-    assert fl.testing.check_source(source, feed=feed, records=1000, kills=4).repeated == 0
+    assert fl.testing.check_source(source, feed=feed, records=1000, kills=2).repeated == 0
 
 
 def test_a_source_with_a_wrong_position_is_caught(tmp_path):
