@@ -17,7 +17,7 @@ from .exits import ExitCode, close_standard_output, exit_code, first_cause, repo
 COMMANDS: Final = {
     "dev": (
         "flowlog.cli.dev",
-        "Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.",
+        "Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.",
     ),
     "demo": (
         "flowlog.cli.demo",
@@ -54,6 +54,10 @@ COMMANDS: Final = {
     "consume": (
         "flowlog.cli.consume",
         "Print records as they arrive, starting at the end by default.",
+    ),
+    "export": (
+        "flowlog.cli.export",
+        "Write a topic or a table to a CSV, JSON Lines or Parquet file.",
     ),
     "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
