@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import (
     TYPE_CHECKING,
     Any,
+    Final,
     Generic,
     Literal,
     NamedTuple,
@@ -31,6 +32,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 Guarantee = Literal["exactly_once", "at_least_once"]
+SNAPSHOT_POSITION: Final = "snapshot"
 
 
 class ConnectorError(FlowlogError):
@@ -64,6 +66,8 @@ class SourceInfo:
 
     description: for logs and the console, such as a path. It must hold no password.
     value, key: as for `app.topic`.
+    has_snapshot: it begins with the rows that exist, and once those are committed it sets the position
+        "snapshot". If the app makes a table of it, the steps wait for that.
     on_every_worker: each worker reads it, at least once: it has no positions and no transactions.
         Otherwise one worker does.
     checks_values: its keys and values are known to be of their types. Otherwise the worker checks
@@ -75,6 +79,7 @@ class SourceInfo:
     description: str
     value: Any
     key: Any = None
+    has_snapshot: bool = False
     guarantee: Guarantee = "exactly_once"
     on_every_worker: bool = False
     checks_values: bool = False
