@@ -25,7 +25,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.responses import JSONResponse, RedirectResponse, Response
+from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -33,7 +33,9 @@ from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
 from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import resolve_settings
+from flowlog.config.file import FILE_NAME, PROFILE_VARIABLE
 from flowlog.console.mount import MountedConsole, chosen_mode
+from flowlog.errors import ConfigError
 from flowlog.logs import configure_logging
 from flowlog.ports import is_loopback
 from flowlog.registry.server.routes import RegistryApp
@@ -57,7 +59,13 @@ def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[Ba
     Called once, when the broker serves. The first route that matches wins, so an app at
     `Mount("", app)` goes last. `stack` is closed before the server stops.
     """
-    settings, mode = resolve_settings(bootstrap), chosen_mode()
+    mode = chosen_mode()
+    try:
+        settings = resolve_settings(bootstrap)
+    except ConfigError as error:
+        advice = login_advice(error, os.environ.get(PROFILE_VARIABLE, ""))
+        logger.warning("%s: %s", server.url, advice)
+        return [Route("/", PlainTextResponse(advice + "\n", 503)), Mount("", _unavailable(advice))]
     store = stack.enter_context(closing(Store(Cluster(settings))))
     # A console that anyone may write with can write the registry's topic too.
     may_change = server.access.has_token or is_loopback(server.host) or mode == "read-write"
@@ -67,6 +75,17 @@ def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[Ba
     console = MountedConsole(settings, mode=mode, host=server.host)
     stack.callback(console.close)
     return [*registry, Mount("", console)]
+
+
+def login_advice(error: ConfigError, profile: str) -> str:
+    """What to configure, if the client settings of this process are incomplete."""
+    section = f"[profile.{profile}.client]" if profile else "[client]"
+    return (
+        f"The console and the schema registry are off, as they cannot log in to the cluster: {error}."
+        f" Set sasl.username and sasl.password.file in {section} of {FILE_NAME}, and restart the"
+        " broker. Or run `flowlog console` with a --profile that has a login."
+        " /metrics, /livez and /readyz work without one."
+    )
 
 
 class BrokerRoutes(Collector):

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import shlex
 import stat
+from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from flowlog.cli.broker import read_file, refuse_open_listener
+from flowlog.cli.broker_http import mounted_apps
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
@@ -80,3 +84,20 @@ def test_the_printed_commands_start_a_secured_cluster_and_an_app(tmp_path):
             assert PASSWORD.encode() not in Path(path).read_bytes()
         assert "other users can see -X sasl.password" in deployment.logs()
         deployment.stop(parent)
+
+
+def test_a_node_without_a_client_login_says_what_its_console_needs(
+    run, tmp_path, monkeypatch, caplog
+):
+    assert run("init", str(tmp_path), "--secure")[0] == 0
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("FLOWLOG_PROFILE", "node1")
+    logging.getLogger().addHandler(caplog.handler)
+    with ExitStack() as stack:
+        page, others = mounted_apps("127.0.0.1:1", SimpleNamespace(url="https://node"), stack)
+    advice = "sasl.password.file in [profile.node1.client]"
+    assert advice in page.app.body.decode()
+    assert advice in others.app.body.decode()
+    assert [(one.levelname, advice in one.getMessage()) for one in caplog.records] == [
+        ("WARNING", True)
+    ]
