@@ -17,7 +17,7 @@ from flowlog.text_values import parse_duration, parse_time
 from flowlog.web.client import open_request, with_scheme
 
 from . import options
-from .commands import Group, LocalCommand
+from .commands import Group
 from .output import Column, emit
 from .text import to_json
 
@@ -36,32 +36,11 @@ http_option = click.option(
     default="",
     envvar="FLOWLOG_HTTP",
     metavar="HOST:PORT",
-    help=f"A worker of the app (default {DEFAULT_WORKER}).",
+    help=f"A worker of the app (default {DEFAULT_WORKER}, else one that the cluster names).",
 )
 
 
-class StateCommand(LocalCommand):
-    """It takes the worker's address, the token and TLS from `[http]`."""
-
-    reads_config = True
-
-
-class StateGroup(Group):
-    """Its commands query a worker, not a broker."""
-
-    command_class = StateCommand
-    connects = False
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        """Accept the connection options too, so that scripts can give them to every group."""
-        super().__init__(*args, **kwargs)
-        for option in [*options.file_options(), *options.connection_options()]:
-            assert isinstance(option, click.Option), option
-            option.hidden = option.name != "timeout"
-            self.params.append(option)
-
-
-@click.group("state", cls=StateGroup)
+@click.group("state", cls=Group)
 def command() -> None:
     """Query a running app's tables."""
 
@@ -71,7 +50,8 @@ def command() -> None:
 def stores_command(http: str) -> None:
     """List the tables."""
     chosen = options.current()
-    rows = table_rows(query_worker(http, "/v1/tables", timeout_s=chosen.timeout_s or 10))
+    _, answer = _first_answer(http, None, "/v1/tables", None, chosen.timeout_s or 10)
+    rows = table_rows(answer)
     names = list(dict.fromkeys(name for row in rows for name in row))
     columns = [Column(name, _kind([row.get(name) for row in rows])) for name in names]
     emit(
@@ -113,7 +93,7 @@ def get_command(
     """Print what TABLE holds for KEY, as JSON, or in columns with -o table or -o csv."""
     chosen = options.current()
     path = f"/v1/tables/{quote(table, safe='')}/{quote(key, safe='')}"
-    answer, *more = _pages(http, path, _query(rows, stale_ok, wait))
+    answer, *more = _pages(http, table, path, _query(rows, stale_ok, wait))
     for page in more:
         answer |= {**page, "windows": answer["windows"] + page["windows"]}
     if chosen.output in _WITH_COLUMNS:
@@ -152,7 +132,7 @@ def scan_command(
     query = _query(rows, stale_ok, wait)
     left = limit
     query["limit"] = str(PAGE_ROWS if wants_all else min(left, PAGE_ROWS))
-    for answer in _pages(http, f"/v1/tables/{quote(table, safe='')}", query):
+    for answer in _pages(http, table, f"/v1/tables/{quote(table, safe='')}", query):
         left -= len(answer["entries"])
         if chosen.output in ("json", *_WITH_COLUMNS):
             entries += answer["entries"]
@@ -173,18 +153,18 @@ def scan_command(
 def all_entries(http: str, table: str) -> Iterator[dict[str, Any]]:
     """A table's entries from all workers, a page at a time."""
     query = {"wait": "5s", "limit": str(PAGE_ROWS)}
-    for answer in _pages(http, f"/v1/tables/{quote(table, safe='')}", query):
+    for answer in _pages(http, table, f"/v1/tables/{quote(table, safe='')}", query):
         yield from answer["entries"]
 
 
-def _pages(http: str, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:
+def _pages(http: str, table: str, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:
     """Each page of an answer; what it may lack is noted once. `query` may change between pages."""
     chosen = options.current()
     # Wait longer than the worker does, so that its more specific error arrives.
     timeout_s = chosen.timeout_s or parse_duration(query["wait"]) / 1000 + RESPONSE_MARGIN_S
     noted: set[str] = set()
+    http, answer = _first_answer(http, table, path, query, timeout_s)
     while True:
-        answer = query_worker(http, path, query, timeout_s=timeout_s)
         for text in _warnings(answer):
             if text not in noted:
                 noted.add(text)
@@ -193,6 +173,23 @@ def _pages(http: str, path: str, query: dict[str, str]) -> Iterator[dict[str, An
         if not answer.get("next"):
             return
         query["after"] = answer["next"]
+        answer = query_worker(http, path, query, timeout_s=timeout_s)
+
+
+def _first_answer(
+    http: str, table: str | None, path: str, query: Mapping[str, str] | None, timeout_s: float
+) -> tuple[str, Any]:
+    """The worker to go on with, and its answer. If none is named or at the default, look for one."""
+    chosen = options.current()
+    try:
+        return http, query_worker(http, path, query, timeout_s=timeout_s)
+    except FlowlogError as error:
+        if http or chosen.http().worker or error.code != "CANNOT_CONNECT":
+            raise
+        from .finding_workers import find_worker
+
+        http = find_worker(chosen, table, error)
+    return http, query_worker(http, path, query, timeout_s=timeout_s)
 
 
 def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:

@@ -10,6 +10,9 @@ from typing import Any
 
 import pytest
 
+from flowlog.cli import state
+from flowlog.ports import free_ports
+
 Run = Callable[..., tuple[int, str, str]]
 
 ANSWERS: dict[str, tuple[int, Any]] = {
@@ -126,3 +129,12 @@ def test_no_worker_is_exit_code_3(run: Run) -> None:
     code, _out, err = run("state", "stores", "--http", "127.0.0.1:1")
     assert code == 3
     assert err.startswith("error[CANNOT_CONNECT]: cannot connect to 127.0.0.1:1: ")
+
+
+def test_without_a_worker_or_a_cluster_the_hint_names_the_option(run: Run, monkeypatch) -> None:
+    worker, broker = (f"127.0.0.1:{port}" for port in free_ports(2))
+    monkeypatch.setattr(state, "DEFAULT_WORKER", worker)
+    code, _out, err = run("state", "get", "counts", "a", "-b", broker)
+    assert code == 3
+    assert f"cannot connect to {worker}" in err
+    assert "--http HOST:PORT; the cluster cannot be asked" in err
