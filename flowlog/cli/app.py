@@ -40,6 +40,7 @@ INPUT_COLUMNS = (
     Column("partitions", "number"),
     Column("lag", "count"),
     Column("lag_seconds", "seconds"),
+    Column("deleted_unread", "count", wide=True),
 )
 TABLE_COLUMNS = (Column("table"), Column("topic"), Column("partitions", "number"))
 TOPIC_COLUMNS = (
@@ -68,6 +69,7 @@ command.add_command(rebuild_command)
 @click.argument("app")
 def describe_command(app: str) -> None:
     """Show APP's workers, lag, tables and topics, and what keeps it from starting."""
+    from flowlog.client.group_offsets import deleted_notes
     from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
 
     chosen = options.current()
@@ -88,6 +90,8 @@ def describe_command(app: str) -> None:
         for member in members
     ]
     inputs = input_rows(cluster, name, topology, chosen.note)
+    for note in deleted_notes((row["topic"], row["deleted_unread"]) for row in inputs):
+        chosen.note(f"warning: {note}")
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,
@@ -339,6 +343,7 @@ def input_rows(
             "lag_seconds": None
             if any(part.lag_seconds is None for part in parts)
             else max(part.lag_seconds for part in parts),
+            "deleted_unread": sum(part.deleted for part in parts),
         }
         for topic, parts in by_topic.items()
     ]

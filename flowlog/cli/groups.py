@@ -30,6 +30,7 @@ LAG_COLUMNS = (
     Column("end_offset", "number"),
     Column("lag", "count"),
     Column("lag_seconds", "seconds"),
+    Column("deleted_unread", "count", wide=True),
     Column("member_id", wide=True),
 )
 RESET_COLUMNS = (
@@ -212,10 +213,12 @@ def _member_row(member: Any) -> dict[str, Any]:
 
 
 def _lag_rows(cluster: Any, group: str) -> list[dict[str, Any]]:
-    from flowlog.client.group_offsets import group_lag, lag_notes
+    from flowlog.client.group_offsets import deleted_notes, group_lag, lag_notes
     from flowlog.clock import SystemClock
 
     lags = group_lag(cluster, group, now_ms=SystemClock().now_ms())
+    for note in deleted_notes((lag.partition.topic, lag.deleted) for lag in lags):
+        options.current().note(f"warning: {note}")
     for note in lag_notes(lags):
         options.current().note(note)
     return [_lag_row(lag) for lag in lags]
@@ -229,5 +232,6 @@ def _lag_row(lag: PartitionLag) -> dict[str, Any]:
         "end_offset": lag.end_offset,
         "lag": lag.lag,
         "lag_seconds": lag.lag_seconds,
+        "deleted_unread": lag.deleted,
         "member_id": lag.member_id,
     }

@@ -13,6 +13,7 @@ import msgspec
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.group_offsets import deleted_notes
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.activity.reading import find_apps, read_app
 from flowlog.streams.runtime.activity.summary import AppActivity, StepActivity, WorkerActivity
@@ -30,6 +31,7 @@ READINGS_KEPT: Final = 3
 """Rates cover so many intervals, because records count in bursts, at each commit."""
 ROWS_SHOWN: Final = 6
 BAR_WIDTH: Final = 10
+SINK_LAG: Final = "lag", "lag_seconds", "deleted_unread"
 
 STEP_COLUMNS: Final = (
     Column("step"),
@@ -48,6 +50,7 @@ INPUT_COLUMNS: Final = (
     Column("records_per_s", "count"),
     Column("lag", "count"),
     Column("lag_seconds", "seconds"),
+    Column("deleted_unread", "count", wide=True),
 )
 CONNECTOR_COLUMNS: Final = (
     Column("connector"),
@@ -141,11 +144,16 @@ class Readings:
 
     def next(self) -> dict[str, Any]:
         """Take another. Raises ClientError if the cluster does not respond."""
-        activity = read_app(self._cluster, self._name, self._last[0] if self._last else None)
+        before = self._last[0] if self._last else None
+        activity = read_app(self._cluster, self._name, before)
         self._last.append(activity)
         notes: list[str] = []
         inputs = input_rows(self._cluster, self._name, self._topology, notes.append)
         connectors = connector_rows(self._cluster, activity)
+        read = [*inputs, *connectors]
+        deleted = deleted_notes((row["topic"], row["deleted_unread"] or 0) for row in read)
+        notes += [f"warning: {note}" for note in deleted]
+        notes += count_notes(activity, before, has_lag=any(row["lag"] for row in inputs))
         return _document(activity, inputs) | {"connectors": connectors, "notes": notes}
 
     def try_next(self) -> bool:
@@ -208,6 +216,23 @@ def _document(activity: AppActivity, inputs: list[dict[str, Any]]) -> dict[str, 
     }
 
 
+def count_notes(activity: AppActivity, before: AppActivity | None, *, has_lag: bool) -> list[str]:
+    """Why rates are missing, and what the totals cover."""
+    if not activity.workers:
+        return ["no rates: no worker is running"]
+    if not any(worker.report for worker in activity.workers):
+        return [f"no rates: no worker can be read; {activity.workers[0].problem}"]
+    notes = ["totals count since the living workers started"]
+    if before is None:
+        return notes
+    if all(worker.busy_share is None for worker in activity.workers):
+        return ["no rates yet: they take two readings of the same worker; try again", *notes]
+    if has_lag and not any(activity.topic_rates.values()):
+        why = "records count when they are committed, and none was in this interval"
+        return [f"no rates yet: {why}; try a longer --interval", *notes]
+    return notes
+
+
 def _step(activity: AppActivity, step: StepActivity) -> dict[str, Any]:
     node = next((one for one in activity.graph.steps if one.name == step.name), None)
     return {
@@ -226,11 +251,11 @@ def connector_rows(cluster: Cluster, activity: AppActivity) -> list[dict[str, An
     """A sink's row has the lag of its group."""
     rows = []
     for one in activity.connectors:
-        row = msgspec.structs.asdict(one) | {"lag": None, "lag_seconds": None}
+        row = msgspec.structs.asdict(one) | dict.fromkeys(SINK_LAG)
         row["connector"], row["records_per_s"] = row.pop("name"), row.pop("rate")
         if one.kind == "sink":
             for read in input_rows(cluster, one.group, None, lambda _: None):
-                row |= {"lag": read["lag"], "lag_seconds": read["lag_seconds"]}
+                row |= {name: read[name] for name in SINK_LAG}
         rows.append(row)
     return rows
 

@@ -19,7 +19,8 @@ from .unread import first_unread, unread_records
 class PartitionLag:
     """One partition of a group.
 
-    `lag`, `lag_seconds` and `is_lower_bound`: see `Unread`. `member_id` is "" where nobody reads it.
+    `lag`, `lag_seconds`, `is_lower_bound` and `deleted`: see `Unread`.
+    `member_id` is "" where nobody reads it.
     """
 
     partition: Partition
@@ -29,6 +30,7 @@ class PartitionLag:
     lag_seconds: float | None
     member_id: str
     is_lower_bound: bool = False
+    deleted: int = 0
 
 
 def group_lag(
@@ -80,6 +82,7 @@ def partition_lags(
                     lag_seconds=unread.waited_s,
                     member_id=owners.get(partition, ""),
                     is_lower_bound=unread.is_lower_bound,
+                    deleted=unread.deleted,
                 )
             )
         return tuple(rows)
@@ -101,6 +104,15 @@ def lag_notes(lags: Collection[PartitionLag]) -> list[str]:
             " their append times in a crash or an upgrade, or copied them late"
         )
     return notes
+
+
+def deleted_notes(deleted: Iterable[tuple[str, int]]) -> list[str]:
+    """A warning if records were deleted unread. `deleted`: pairs of a topic and a count."""
+    lost = [(topic, count) for topic, count in deleted if count]
+    if topics := sorted(dict(lost)):
+        count = sum(count for _, count in lost)
+        return [f"{count:,} records of {', '.join(topics)} were deleted before they were read"]
+    return []
 
 
 def _whole_topics(cluster: Cluster, some: Iterable[Partition]) -> tuple[Partition, ...]:

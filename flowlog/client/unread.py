@@ -37,12 +37,14 @@ class Unread:
     waited_s: of the oldest one; 0 if there is none, None if the broker cannot tell.
     is_lower_bound: it has waited at least that long: the broker did not see it arrive.
     end_offset: the high watermark.
+    deleted: the records that were deleted before they were read. They are not in `count`.
     """
 
     count: int
     waited_s: float | None
     is_lower_bound: bool
     end_offset: int
+    deleted: int = 0
 
 
 def unread_records(
@@ -101,8 +103,9 @@ def _ask_leaders(
             with suppress(ClientError):
                 request = unread.unread_request(questions)
                 response = wire.call(address, unread.API_KEY, unread.VERSIONS, request)
-                for key, (count, waited_ms, is_bound), end in unread.unread_rows(response):
-                    answers[key] = Unread(count, waited_ms / 1000, is_bound, end)
+                for key, (count, waited_ms, is_bound), start, end in unread.unread_rows(response):
+                    deleted = unread.deleted_unread(key, start)
+                    answers[key] = Unread(count, waited_ms / 1000, is_bound, end, deleted)
     found = {
         (partition, offset): answer
         for partition, offset in led
@@ -119,6 +122,8 @@ def _from_records(
     timeout_s: float,
 ) -> dict[Position, Unread]:
     """For other brokers: count offsets, and read the first record where that tells more."""
+    from flowlog.wire.unread import deleted_unread
+
     starts = {(p, offset): first_unread(offset, ranges[p]) for p, offset in positions}
     behind = {(p, start) for (p, _), start in starts.items() if start < ranges[p].end}
     timed = {topic for topic in {p.topic for p, _ in behind} if _has_append_time(cluster, topic)}
@@ -131,7 +136,10 @@ def _from_records(
         waited_s = None if count else 0.0
         if count and isinstance(head, ReceivedRecord) and head.has_append_time:
             waited_s = max(0, now_ms - head.timestamp_ms) / 1000
-        found[partition, offset] = Unread(count, waited_s, False, end)
+        deleted = deleted_unread(
+            (partition.topic, partition.number, offset), ranges[partition].start
+        )
+        found[partition, offset] = Unread(count, waited_s, False, end, deleted)
     return found
 
 

@@ -2173,7 +2173,8 @@ class list_offsets:
             unread_count: int
             waited_ms: int
             is_lower_bound: bool
-            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ...) -> None: ...
+            log_start_offset: int
+            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ..., log_start_offset: int = ...) -> None: ...
         class ListOffsetsTopicResponse:
             name: str
             partitions: Sequence[list_offsets.response.ListOffsetsPartitionResponse]

@@ -100,6 +100,7 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("unread_count", "int64", 27_001, 0),
         _own("waited_ms", "int64", 27_002, 0),
         _own("is_lower_bound", "bool", 27_003, False),
+        _own("log_start_offset", "int64", 27_004, 0),
     ),
 }
 """flowlog's own tagged fields, by struct; see `unread`. Kafka counts its tags from 0."""

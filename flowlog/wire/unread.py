@@ -16,6 +16,10 @@ VERSIONS: Final = (6, 7)
 """Version 6 is the first with tagged fields."""
 LATEST: Final = -1
 CONSUMER: Final = -1
+MARKERS_MAX: Final = 4
+"""So many offsets behind the last record of a partition may be transaction markers."""
+TRIMMED_SUFFIX: Final = "-repartition"
+"""Apps delete what they have committed of these topics, and nothing else expires in them."""
 
 Position = tuple[str, int, int]
 """Topic, partition, and the first offset that was not read."""
@@ -29,6 +33,18 @@ class Unread(NamedTuple):
     is_lower_bound: bool
 
 
+def deleted_unread(position: Position, log_start_offset: int) -> int:
+    """How many records were deleted before the group read them. It counts offsets.
+
+    Offset 0 stands for the log's start, wherever that is. What a deleted offset held is not known,
+    so a gap that markers could explain counts as none.
+    """
+    topic, _, offset = position
+    count = log_start_offset - offset
+    is_loss = offset > 0 and count > MARKERS_MAX and not topic.endswith(TRIMMED_SUFFIX)
+    return count if is_loss else 0
+
+
 def unread_request(positions: Iterable[Position]) -> Any:
     """The request for the partitions' leader."""
     m = messages.list_offsets
@@ -40,10 +56,11 @@ def unread_request(positions: Iterable[Position]) -> Any:
     return m.ListOffsetsRequest(replica_id=CONSUMER, topics=tuple(topics))
 
 
-def unread_rows(response: Any) -> Iterator[tuple[Position, Unread, int]]:
-    """The positions that were answered, each with its partition's high watermark."""
+def unread_rows(response: Any) -> Iterator[tuple[Position, Unread, int, int]]:
+    """The positions that were answered, each with its log's start and high watermark."""
     for topic in response.topics:
         for row in topic.partitions:
             if not row.error_code and row.unread_from >= 0:
                 unread = Unread(row.unread_count, row.waited_ms, row.is_lower_bound)
-                yield (topic.name, row.partition_index, row.unread_from), unread, row.offset
+                position = topic.name, row.partition_index, row.unread_from
+                yield position, unread, row.log_start_offset, row.offset

@@ -14,7 +14,14 @@ import pytest
 from flowlog.broker import embedded
 from flowlog.cli.apps import load_app
 from flowlog.cli.doctor import cluster as cluster_checks
-from flowlog.cli.doctor.app import check_errors, check_lag, check_steps, check_waits, check_workers
+from flowlog.cli.doctor.app import (
+    check_deleted,
+    check_errors,
+    check_lag,
+    check_steps,
+    check_waits,
+    check_workers,
+)
 from flowlog.client.cluster_admin import (
     Broker,
     ClusterState,
@@ -240,7 +247,9 @@ def test_an_app_through_its_life(doctor, ask, flowlog_broker, tmp_path):
         worker.wait_until(lambda: worker.ask("/v1/activity")["errors"], "failed")
         code, found = doctor(bootstrap, code_of("first.py"))
     assert (code, [found[one].status for one in ("state", "workers", "lag")]) == (0, ["ok"] * 3)
-    assert found["errors"].message.startswith("1 record failed in invert, the last with ZeroDiv")
+    assert found["errors"].message.startswith(
+        "1 record failed in invert since the living workers started, the last with ZeroDiv"
+    )
     assert found["errors"].command.startswith("flowlog dlq list")
 
     code, found = doctor(bootstrap, code_of("renamed.py", table="totals"))
@@ -273,6 +282,13 @@ def test_lag_counts_by_its_age(seconds, status):
 )
 def test_a_worker_that_is_not_ready(reason, status):
     assert [one.status for one in check_workers(reading(unready=reason), "shop", True)] == [status]
+
+
+def test_records_that_were_deleted_unread_are_a_failure():
+    rows = [{"topic": str(count), "deleted_unread": count} for count in (0, None, 300)]
+    [found] = check_deleted(rows)
+    assert (found.status, found.message[:11]) == ("failed", "300 records")
+    assert "retention" in found.hint
 
 
 def test_only_a_lasting_wait_and_a_recent_error_are_named():

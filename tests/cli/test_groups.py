@@ -10,6 +10,11 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Consumer
 
+from flowlog.client.cluster import Cluster
+from flowlog.client.offsets import Partition
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import delete_records
+
 pytestmark = pytest.mark.e2e
 
 Run = Callable[..., tuple[int, str, str]]
@@ -74,9 +79,18 @@ def test_lag_is_in_records_and_in_seconds(ask: Ask, group: str, topic: str) -> N
         "committed_offset": 4,
         "end_offset": 10,
         "lag": 6,
+        "deleted_unread": 0,
         "member_id": "",
     }
     assert 0 <= age_s < 86_400  # The records' timestamps are of September 2001.
+
+
+def test_deleted_records_do_not_look_like_no_lag(run, ask, flowlog_broker, group, topic):
+    delete_records(Cluster(ClientSettings(flowlog_broker.bootstrap)), {Partition(topic, 0): 10})
+    [row] = rows(ask("groups", "lag", group, "-o", "json"))
+    assert (row["lag"], row["deleted_unread"]) == (0, 6)
+    _, _, err = run("groups", "lag", group, "-b", flowlog_broker.bootstrap)
+    assert f"warning: 6 records of {topic} were deleted before they were read" in err
 
 
 def test_a_group_that_read_all_has_no_lag(ask: Ask, group: str) -> None:

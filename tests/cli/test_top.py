@@ -14,10 +14,14 @@ from prometheus_client import REGISTRY, Counter
 from prometheus_client.parser import text_string_to_metric_families
 
 import flowlog as fl
+from flowlog.cli import state
+from flowlog.cli.top import count_notes
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_range
+from flowlog.ports import free_port, free_range
 from flowlog.streams.runtime.activity.reading import find_apps, read_app, read_worker
+from flowlog.streams.runtime.activity.report import WorkerReport
+from flowlog.streams.runtime.activity.summary import AppActivity, WorkerActivity
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 
@@ -164,3 +168,39 @@ def test_each_of_several_processes_is_found_and_scraped(flowlog_broker, tmp_path
 def test_an_unknown_app_is_an_error(run, flowlog_broker):
     code, _, err = run("app", "top", "nothing", "--once", "-b", flowlog_broker.bootstrap)
     assert (code, "no app 'nothing' has run" in err) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("has_report", "share", "rate", "words"),
+    [
+        (False, None, 0, "no worker can be read; it is new"),
+        (True, None, 0, "two readings"),
+        (True, 1.0, 0, "longer --interval"),
+        (True, 1.0, 5, "totals count since the living workers started"),
+    ],
+)
+def test_missing_rates_have_a_reason(has_report, share, rate, words):
+    report = WorkerReport(app="shop", run_id="1") if has_report else None
+    worker = WorkerActivity("m", "h", "", "unknown", "it is new", report, share)
+    activity = AppActivity("shop", (worker,), topic_rates={"orders": rate})
+    assert words in count_notes(activity, activity, has_lag=True)[0]
+
+
+@pytest.mark.thorough
+def test_state_finds_the_workers_of_a_table(run, flowlog_broker, tmp_path, monkeypatch):
+    monkeypatch.setattr(state, "DEFAULT_WORKER", f"127.0.0.1:{free_port()}")
+    app = fl.App(f"top-{uuid4().hex[:8]}", partitions=1)
+    table, broker = f"{app.name}-counts", ("-b", flowlog_broker.bootstrap)
+    app.topic(app.name, value=int).count(name=table)
+    with running(app, flowlog_broker, tmp_path, 0):
+        assert (
+            run("produce", app.name, *broker, "--format", "jsonl", stdin='{"key":"a","value":"7"}')[
+                0
+            ]
+            == 0
+        )
+        wait_until(
+            lambda: '"value": 1' in run("state", "get", table, "a", *broker)[1], what="found"
+        )
+        code, _, err = run("state", "get", "other", "a", *broker)
+    assert (code, "--http HOST:PORT; no worker that answers has a table" in err) == (3, True)

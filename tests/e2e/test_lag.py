@@ -9,7 +9,7 @@ from confluent_kafka import Producer
 from flowlog.client.group_offsets import group_lag, lag_notes
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition, last_stable_offsets
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.topics import NewTopic, create_topic, delete_records
 from flowlog.client.unread import unread_records
 from flowlog.ports import free_ports
 from flowlog.wire import unread
@@ -85,3 +85,12 @@ def test_lag_is_the_wait_of_the_oldest_committed_record(request, monkeypatch, ki
     else:
         assert lag.lag_seconds is None
         assert "cannot tell" in lag_notes([lag])[0]
+
+    for _ in range(2):
+        producer.begin_transaction()
+        producer.produce(name, b"value", partition=0)
+        producer.commit_transaction(60)
+    wait_until(lambda: last_stable_offsets(cluster, [one])[one] == 10, what="the markers")
+    delete_records(cluster, {one: 10})
+    found = unread_records(cluster, [(one, 1), (one, 9)], now_ms=now_ms)
+    assert (found[one, 1].count, found[one, 1].deleted, found[one, 9].deleted) == (0, 9, 0)

@@ -67,6 +67,7 @@ async def _row(topic: str, query: Any, request: Any, context: RequestContext) ->
             unread = await unread_from(partition, query.unread_from, context.services)
             row.unread_count, row.waited_ms, row.is_lower_bound = unread
             row.unread_from = query.unread_from
+            row.log_start_offset = partition.log.log_start_offset
     except KafkaError as error:  # partitions fail independently
         row.error_code = error.error_code
         if error.error_code is ErrorCode.offset_not_available and context.version < 5:

@@ -14,6 +14,7 @@ from flowlog.cli.output import Row
 from flowlog.cli.text import plural, short_duration, short_time
 from flowlog.cli.top import connector_rows
 from flowlog.client.cluster import Cluster
+from flowlog.client.group_offsets import deleted_notes
 from flowlog.streams.runtime.activity.reading import read_app
 from flowlog.streams.runtime.activity.summary import AppActivity
 from flowlog.streams.runtime.admin.inventory import Inventory, take_inventory
@@ -29,6 +30,7 @@ SINK_LAG_S: Final = 300.0
 FULL_SHARE: Final = 0.8
 """A step that takes so much of the task thread's time, or of its places for calls, limits the app."""
 RECENT_MS: Final = 3_600_000
+SINCE: Final = "since the living workers started"
 _WAITS: Final = {
     "leader": ("start the broker that has the partition", "flowlog cluster health"),
     "transaction": ("an open transaction hides them until it ends", "flowlog txn list"),
@@ -52,10 +54,14 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     yield from check_workers(
         activity, "APP" if topology is None else given, inventory.positions != {}
     )
+    inputs: list[Row] = []
     if inventory.positions:
         notes: list[str] = []
-        yield check_lag(input_rows(cluster, name, topology, notes.append), given)
+        inputs += input_rows(cluster, name, topology, notes.append)
+        yield check_lag(inputs, given)
         yield from (Finding("lag-seconds", "skipped", note) for note in notes)
+    connectors = connector_rows(cluster, activity)
+    yield from check_deleted([*inputs, *connectors])
     if activity.steps:
         yield from check_waits(activity, first)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
@@ -64,7 +70,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         hint, command = "to write all results, reset the app", f"flowlog app reset {given}"
         for message in late_sinks(topology, inventory):
             yield Finding("connectors", "warning", message, hint, command)
-    yield from (check_connector(row, given) for row in connector_rows(cluster, activity))
+    yield from (check_connector(row, given) for row in connectors)
 
 
 def _definition(
@@ -149,6 +155,18 @@ def check_lag(inputs: Sequence[Row], app: str) -> Finding:
     return Finding("lag", "warning", message, hint, f"flowlog app top {app}")
 
 
+def check_deleted(readers: Sequence[Row]) -> Iterator[Finding]:
+    """One finding for each topic that has lost records which the app had not read."""
+    hint = (
+        "the likely cause is retention, which counts from the records' own timestamps: old ones"
+        " expire at once. Raise retention.ms or retention.bytes, then send the records again"
+    )
+    for row in readers:
+        for message in deleted_notes([(row["topic"], row["deleted_unread"] or 0)]):
+            command = f"flowlog topics describe {row['topic']}"
+            yield Finding("deleted-unread", "failed", message, hint, command)
+
+
 def check_waits(activity: AppActivity, before: AppActivity) -> Iterator[Finding]:
     """Tasks that have waited for the same obstacle in both readings."""
 
@@ -171,7 +189,7 @@ def check_errors(activity: AppActivity, app: str, *, now_ms: int) -> Iterator[Fi
     for name, last in {error.step: error for error in reversed(recent)}.items():
         failed = plural(outcomes[name]["skipped"] + outcomes[name]["dead_letters"], "record")
         place = f" ({last.place})" if last.place else ""
-        message = f"{failed} failed in {name}, the last with {last.error}{place}"
+        message = f"{failed} failed in {name} {SINCE}, the last with {last.error}{place}"
         if last.outcome == "dead_letters":
             hint, command = "fix the cause, then replay them", f"flowlog dlq list {app}"
         else:
@@ -211,10 +229,10 @@ def check_connector(row: Row, app: str) -> Finding:
         hint = "unless its batches take that long, the target is too slow"
         return Finding("connectors", "warning", message, hint, top)
     if row["dead_letters"]:
-        message = f"{name} has {plural(row['dead_letters'], 'dead letter')}"
+        message = f"{name} has made {plural(row['dead_letters'], 'dead letter')} {SINCE}"
         return Finding("connectors", "warning", message, "see why", f"flowlog dlq list {app}")
     if row["skipped"]:
-        message = f"{name} has skipped {plural(row['skipped'], 'bad row')}"
+        message = f"{name} has skipped {plural(row['skipped'], 'bad row')} {SINCE}"
         hint = "the worker's log names them; on_error=fl.dlq() would keep them"
         return Finding("connectors", "warning", message, hint)
     return Finding("connectors", "ok", f"{name}: {row['state']}")

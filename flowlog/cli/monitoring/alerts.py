@@ -130,6 +130,16 @@ ALERTS: Final = (
         "`flowlog groups describe` shows whether it has members. For an app, `flowlog app top` names the slow step.",
     ),
     Alert(
+        "FlowlogRecordsDeletedUnread",
+        "critical",
+        "0m",
+        "max by (group, topic) (max_over_time(flowlog_group_deleted_unread_records[1h])"
+        " or label_replace(max_over_time(flowlog_stream_deleted_unread_records[1h]),"
+        ' "group", "$1", "app", "(.*)")) > 0',
+        "{{ $value }} records of {{ $labels.topic }} were deleted before {{ $labels.group }} read them.",
+        "Raise the topic's retention, and send them again. `retention.ms` counts from the records' own timestamps.",
+    ),
+    Alert(
         "FlowlogWorkerDown",
         "warning",
         "2m",

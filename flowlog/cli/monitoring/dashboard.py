@@ -80,6 +80,7 @@ ROWS: Final = {
     "Groups": (
         _top("Lag in seconds", "s", "max", "flowlog_group_lag_seconds", "group", "topic"),
         _top("Lag in records", "short", "max", "flowlog_group_lag_records", "group", "topic"),
+        _top("Deleted unread", "short", "max", "flowlog_group_deleted_unread_records", "group", "topic"),
         _top("Oldest open transaction", "s", "max", "flowlog_lso_lag_seconds", "instance"),
     ),
     "Apps": (

@@ -11,8 +11,9 @@ from flowlog.broker.metrics.catalogue import METRICS, OTHER
 from flowlog.broker.metrics.collector import Collector
 from flowlog.broker.server import BrokerServer
 from flowlog.client.groups import alter_offsets
-from flowlog.client.offsets import Partition
-from flowlog.client.topics import NewTopic, create_topic, delete_topic
+from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
+from flowlog.wire import unread
 from tests.e2e.scraping import cluster_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.e2e]
@@ -47,6 +48,15 @@ async def server(tmp_path):
         server.client = await asyncio.to_thread(use, server)
         yield server
         server.metrics.close()
+
+
+async def test_records_that_were_deleted_unread_are_counted(server, monkeypatch):
+    monkeypatch.setattr(unread, "MARKERS_MAX", 1)
+    name = "flowlog_group_deleted_unread_records"
+    assert dict((await server.metrics.snapshot())[name])["readers", "a"] == 0
+    ends = await asyncio.to_thread(end_offsets, server.client, [Partition("a", 0)])
+    await asyncio.to_thread(delete_records, server.client, ends)
+    assert dict((await server.metrics.snapshot())[name])["readers", "a"] == 4
 
 
 async def test_a_snapshot_has_the_whole_catalogue_and_counts_once(server):

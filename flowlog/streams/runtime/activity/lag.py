@@ -44,13 +44,19 @@ class LagCollector(Collector):
             "How long the oldest of those records has waited. Absent if the broker cannot tell.",
             labels=("app", "topic"),
         )
+        deleted = GaugeMetricFamily(
+            "flowlog_stream_deleted_unread_records",
+            "Records that were deleted before the app read them, until it commits past them.",
+            labels=("app", "topic"),
+        )
         for topic, of_topic in groupby(self._lags(), lambda lag: lag.partition.topic):
             lags = list(of_topic)
             records.add_metric((self._app, topic), sum(lag.lag for lag in lags))
+            deleted.add_metric((self._app, topic), sum(lag.deleted for lag in lags))
             waits_s = [lag.lag_seconds for lag in lags if lag.lag_seconds is not None]
             if len(waits_s) == len(lags):
                 seconds.add_metric((self._app, topic), max(waits_s))
-        yield from (records, seconds)
+        yield from (records, seconds, deleted)
 
     def _lags(self) -> Lags:
         with self._lock:
