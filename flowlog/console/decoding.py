@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import logging
+import re
 import time
 from base64 import b64encode
 from typing import Any, Final
@@ -20,6 +22,12 @@ PREVIEW_LENGTH: Final = 2000
 PREVIEW_HEADERS: Final = 50
 RETRY_S: Final = 10.0
 """After a failure of the schema registry, so that a page does not wait for it with each record."""
+_ESCAPES: Final = re.compile(r'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
+
+
+def unescaped(text: str) -> str:
+    """The text with JSON's escapes decoded. Nothing else changes, so numbers stay exact."""
+    return _ESCAPES.sub(lambda found: json.loads(f'"{found[0]}"'), text)
 
 
 class Decoder:
@@ -75,8 +83,12 @@ class Decoder:
         }
 
     def contains(self, record: ReceivedRecord, folded: str) -> bool:
-        """Whether the key, the value or a header has this text, which is in `str.casefold` form."""
+        """Whether the key, the value or a header has this text, which is in `str.casefold` form.
+
+        It is found as it is stored, and also where JSON has escaped it.
+        """
         parts = [record.key, record.value, *(data for _, data in record.headers)]
         texts = [self.text(data)[1] or data.decode(errors="replace") for data in parts if data]
+        texts += [unescaped(text) for text in texts if "\\" in text]
         texts += [name for name, _ in record.headers]
         return any(folded in text.casefold() for text in texts)

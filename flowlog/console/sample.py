@@ -31,6 +31,7 @@ class Lag(NamedTuple):
     lag: int | None = None
     lag_seconds: float | None = None
     is_lower_bound: bool = False
+    deleted_unread: int = 0
 
     @classmethod
     def of(cls, unread: Collection[Unread]) -> Lag:
@@ -38,7 +39,8 @@ class Lag(NamedTuple):
         count = sum(one.count for one in unread)
         waits = [one.waited_s for one in unread if one.count and one.waited_s is not None]
         is_bound = any(one.count and (one.is_lower_bound or one.waited_s is None) for one in unread)
-        return cls(count, max(waits, default=None if count else 0.0), bool(waits) and is_bound)
+        waited_s = max(waits, default=None if count else 0.0)
+        return cls(count, waited_s, bool(waits) and is_bound, sum(one.deleted for one in unread))
 
 
 @dataclass(frozen=True, slots=True)

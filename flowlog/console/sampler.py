@@ -151,7 +151,7 @@ class Sampler:
 def _numbers(sample: Sample) -> dict[Key, float | None]:
     numbers: dict[Key, float | None] = {("written", t): rate for t, rate in sample.rates.items()}
     for name, group in sample.groups.items():
-        numbers["lag", name], numbers["lag_seconds", name], _ = group.lag()
+        numbers["lag", name], numbers["lag_seconds", name], *_ = group.lag()
         numbers["read", name] = group.rate
     if sample.rates:
         own = (rate for topic, rate in sample.rates.items() if not is_internal(topic))

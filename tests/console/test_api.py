@@ -13,7 +13,7 @@ from flowlog.client.groups import committed_offsets
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import describe_topics
+from flowlog.client.topics import NewTopic, create_topic, delete_records, describe_topics
 from flowlog.console import decoding
 from flowlog.console.api import records as records_api
 from flowlog.console.context import Context
@@ -158,6 +158,18 @@ def test_a_topic_is_created_and_deleted_only_when_confirmed(api, cluster):
     assert api.get("topic", name=name)["partition_count"] == 2
     api.post("topics/delete", execute=True, name=name)
     assert api.get("topics", search=name)["total"] == 0
+
+
+def test_records_that_were_deleted_unread_are_a_problem(api, cluster):
+    topic, group = f"lost-{uuid4().hex}", uuid4().hex
+    create_topic(cluster, NewTopic(topic, 1))
+    write(cluster, topic, *[OutgoingRecord(None, b"1")] * 10)
+    commit(cluster, group, topic, 1)
+    delete_records(cluster, {Partition(topic, 0): 10})
+    shown = api.get_when(lambda one: one["deleted_unread"] == 9, "group", name=group)
+    assert (shown["lag"], shown["partitions"][0]["deleted_unread"]) == (0, 9)
+    problems = [one["text"] for one in api.get("home")["problems"]]
+    assert f"The group {group} has missed 9 records" in problems
 
 
 def test_a_group_has_its_lag_and_a_history_of_it(api, cluster, thirty):

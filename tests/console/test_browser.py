@@ -13,7 +13,7 @@ from flowlog.client.groups import committed_offsets
 from flowlog.client.offsets import Partition, last_stable_offsets
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.topics import NewTopic, create_topic, delete_records
 from flowlog.console.mount import serving
 from flowlog.ports import free_port
 from tests.console.world import (
@@ -37,7 +37,7 @@ both_widths = pytest.mark.parametrize("tab", [WIDE, PHONE], indirect=True, ids=[
 PAGES = {
     "": ["Every partition is available", f"negative price: {MARKUP}", ODD_NAME, "Throughput"],
     "apps": ["shop", "running"],
-    "apps/shop": ["check-fraud", "invoices", "Steps"],
+    "apps/shop": ["check-fraud", "invoices", "Steps", "since the living workers started"],
     "apps/shop?tab=tasks": ["Waits for"],
     "apps/shop?tab=workers": ["127.0.0.1:"],
     "apps/shop?tab=lag": ["Oldest unread record"],
@@ -361,3 +361,25 @@ def test_every_page_says_that_the_cluster_is_away(browser):
             tab.shows("Cannot connect to 127.0.0.1", "Try again")
         tab.shows("Not connected", within="aside")
         tab.expect_status(503)
+
+
+@pytest.mark.parametrize("tab", [WIDE], indirect=True)
+def test_escaped_text_padded_keys_and_missed_records_are_seen(tab, cluster):
+    name = f"seen-{uuid4().hex[:8]}"
+    create_topic(cluster, NewTopic(name, 1))
+    value = json.dumps({"name": "Müller 😀", "id": LARGE_NUMBER, "path": "\\u00fc"}).encode()
+    write(cluster, name, *[OutgoingRecord(b" a  b ", value)] * 10)
+    commit(cluster, name, name, 1)
+    delete_records(cluster, {Partition(name, 0): 9})
+    tab.open(f"topics/{name}?from=oldest&text=müller")
+    tab.shows('"Müller 😀"', str(LARGE_NUMBER), r'"\\u00fc"')
+    assert tab.page.locator(".key .preview").inner_text() == '" a  b "'
+    tab.open(f"groups/{name}")
+    tab.shows("8 records were deleted before they were read", "8 missed")
+    tab.open("apps/shop")
+    tab.shows("open dead letters")
+    tab.open("")
+    tab.shows("Every partition is available")
+    tab.expect_status(503)
+    tab.page.route("**/api/v1/home", lambda route: route.fulfill(status=503))
+    tab.shows("health is not known")

@@ -54,7 +54,9 @@ def test_times_do_not_go_back_with_the_clock():
     ],
 )
 def test_the_lag_of_several_partitions(waits, expected):
-    assert Lag.of([Unread(count, waited_s, False, 9) for count, waited_s in waits]) == expected
+    assert Lag.of([Unread(count, waited_s, False, 9) for count, waited_s in waits]) == Lag(
+        *expected
+    )
 
 
 @pytest.fixture

@@ -53,8 +53,8 @@ def _state(activity: AppActivity) -> str:
     reports = [worker.report for worker in activity.workers if worker.report is not None]
     if not activity.workers:
         return "stopped"
-    if any(worker.status == "unreachable" for worker in activity.workers):
-        return "unreachable"
+    if unreachable := sum(worker.status == "unreachable" for worker in activity.workers):
+        return "unreachable" if unreachable == len(activity.workers) else "degraded"
     if any(task.state == "restoring" for report in reports for task in report.tasks):
         return "restoring"
     return "not ready" if any(report.unready_reason for report in reports) else "running"

@@ -23,11 +23,13 @@ BEHIND_S: Final = 60
 RECENT_MS: Final = 600_000
 _OF_PARTITIONS: Final = {"offline": "no leader", "under-replicated": "a replica out of sync"}
 
+Severity = Literal["error", "warning"]
+
 
 class Finding(NamedTuple):
     """A problem. `page` and `name` say where the console shows more."""
 
-    severity: Literal["error", "warning"]
+    severity: Severity
     text: str
     detail: str
     page: str
@@ -45,7 +47,7 @@ def home(context: Context) -> dict[str, Any]:
         detail = f"No answer for {late_s:.0f} s. What you see is from before."
         findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
     findings.sort(key=lambda one: one.severity != "error")
-    behind = [group for group in sample.groups.values() if group.lag().lag]
+    behind = [one for one in sample.groups.values() if one.lag().lag or one.lag().deleted_unread]
     behind.sort(key=lambda group: (group.lag().lag_seconds or 0.0, group.lag().lag), reverse=True)
     busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
     busy.sort(key=lambda topic: -sample.rates[topic])
@@ -58,6 +60,7 @@ def home(context: Context) -> dict[str, Any]:
         "partition_count": len(sample.state.partitions),
         "group_count": None if sample.groups_error else len(sample.groups),
         "apps": [app_row(context, *pair) for pair in zip(asked, activities, strict=True)][:ROWS],
+        "is_measuring": not sample.rates and bool(sample.ends),
         "lags": [group_row(context, group) for group in behind[:ROWS]],
         "topics": [
             {"name": t, "rate": sample.rates[t], "trend": context.sampler.trend(("written", t))}
@@ -114,9 +117,15 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
 def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Finding]:
     """A plain group without members is no problem: many are left over, or run now and then."""
     for name, group in sample.groups.items():
-        records, seconds, _ = group.lag()
+        records, seconds, _, deleted = group.lag()
         noun, page = ("The app", "apps") if name in apps else ("The group", "groups")
         waiting = f"There {_are(records or 0, 'unread record')}."
+        if deleted:
+            text = f"{noun} {name} has missed {plural(deleted, 'record')}"
+            topics = sorted({part.topic for part, one in group.lags.items() if one.deleted})
+            detail = f"They were deleted before it read them. Check the retention of {', '.join(topics)}."
+            severity: Severity = "error" if name in apps or group.has_members else "warning"
+            yield Finding(severity, text, detail, page, name)
         if name in apps and not group.has_members and records:
             yield Finding("warning", f"{noun} {name} has no worker", waiting, page, name)
         elif group.has_members and seconds is not None and seconds >= BEHIND_S:

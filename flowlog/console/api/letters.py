@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Annotated, Any, Final
 
 from msgspec import Meta
@@ -43,7 +44,14 @@ def list_letters(
         }
         for letter in shown
     ]
-    return {"letters": rows, "hidden": len(letters) - len(wanted), **page}
+    return {
+        "letters": rows,
+        "hidden": len(letters) - len(wanted),
+        "open_by_step": Counter(
+            letter.step for letter in letters if not letter.is_settled
+        ).most_common(),
+        **page,
+    }
 
 
 def replay(context: Context, app: Name, ids: Ids) -> Change:

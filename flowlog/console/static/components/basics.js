@@ -122,6 +122,15 @@ export function Meter({ share, tone }) {
 }
 
 /** How long the oldest unread record of a group or partition has waited. */
+/** A lag in records, with those that were deleted unread. */
+export function Unread({ of }) {
+  const title = "Records that were deleted before they were read";
+  return html`${
+    of.deleted_unread > 0 &&
+    html`<${Badge} tone="bad" title=${title}>${format.short(of.deleted_unread)} missed<//>${" "}`
+  }${format.count(of.lag)}`;
+}
+
 export function Waited({ of }) {
   if (of.lag && of.lag_seconds == null) {
     return html`<span class="muted" title="This broker does not tell when a record was appended.">unknown</span>`;

@@ -25,6 +25,9 @@ function hexDump(bytes) {
   return lines.join("\n");
 }
 
+/** Spaces at either end would not be seen, so such text is in quotes. */
+const withEdges = (text, isWhole) => (/^\s/.test(text) || (isWhole && /\s$/.test(text)) ? JSON.stringify(text) : text);
+
 function highlighted(text, indented) {
   return layOut(text, { indented }).map(([kind, piece]) =>
     kind === "mark" ? piece : html`<span class="json-${kind}">${piece}</span>`,
@@ -40,7 +43,10 @@ export function Preview({ field, missing = "null" }) {
     if (field.text === "") return html`<span class="absent">empty</span>`;
     const start = field.text.slice(0, PREVIEW_LENGTH);
     const isJson = field.is_cut ? /^\s*\[?\s*{\s*"/.test(start) : parseRoughly(field.text) !== undefined;
-    return html`<code class="preview">${isJson ? highlighted(start, false) : start}</code>`;
+    const isWhole = start === field.text;
+    const isPadded = start.trim() !== start && isWhole && !/^\s*[[{]/.test(start);
+    const shown = isJson && !isPadded ? highlighted(start, false) : withEdges(start, isWhole).replaceAll("\n", " ");
+    return html`<code class="preview exact">${shown}</code>`;
   }, [field?.text, field?.base64]);
 }
 

@@ -3,6 +3,8 @@
 
 const TOKEN = /"[^"\\]*(?:\\[^][^"\\]*)*"?|[{}[\]:,]|[^\s{}[\]:,"]+/g;
 const NOT_FINITE = /^(NaN|-?Infinity)$/;
+const ESCAPE = /\\ud[89ab][\da-f]{2}\\ud[c-f][\da-f]{2}|\\u[\da-f]{4}|\\[^]/gi;
+const KEPT_ESCAPED = /["\\\p{C}\p{Z}]/u;
 const INDENT_MAX = 40;
 
 const tokensOf = (text) => text.match(TOKEN) ?? [];
@@ -13,6 +15,14 @@ function kindOf(token, next) {
   if (/^[-\dNI]/.test(token)) return "number";
   return /^[a-z]/.test(token) ? "literal" : "mark";
 }
+
+/** A string with letters in place of \u escapes. What would be invisible or end the string stays escaped. */
+const readable = (token) =>
+  token.replace(ESCAPE, (escape) => {
+    if (escape.length === 2 || escape.includes("U")) return escape;
+    const letter = JSON.parse(`"${escape}"`);
+    return KEPT_ESCAPED.test(letter) ? escape : letter;
+  });
 
 /** The value as JavaScript has it, with rounded numbers; undefined if the text is not JSON. */
 export function parseRoughly(text) {
@@ -38,7 +48,7 @@ export function layOut(text, { indented }) {
       pieces.push(["mark", " "]);
     }
     if (change > 0) depth++;
-    pieces.push([kindOf(token, tokens[index + 1]), token]);
+    pieces.push([kindOf(token, tokens[index + 1]), readable(token)]);
   });
   return pieces;
 }

@@ -9,8 +9,11 @@ import { Value } from "../components/values.js";
 import { useApi } from "../lib/api.js";
 import * as format from "../lib/format.js";
 import { html } from "../lib/ui.js";
-import { LagCharts } from "./group.js";
+import { LagCharts, Missed } from "./group.js";
 import { Letters } from "./letters.js";
+
+const LETTERS_MS = 30_000; // Each request reads all letters.
+const TOTALS = "Totals count since the living workers started";
 
 const words = (name) => name.replaceAll("_", " ");
 
@@ -36,12 +39,15 @@ function Busiest({ activity }) {
   <//>`;
 }
 
-function Steps({ app }) {
+function Steps({ app, openLetters }) {
   const { activity } = app;
   if (activity.graph.topics.length === 0) return activity.connectors.length === 0 && html`<${NoReport} app=${app} />`;
   const kinds = new Map(activity.graph.steps.map((step) => [step.name, step.kind]));
   const rows = activity.steps.toSorted((one, other) => kinds.has(other.name) - kinds.has(one.name));
-  const leftOut = (step) => Object.entries(step.outcomes).filter(([name]) => name !== "processed");
+  const leftOut = (step) =>
+    Object.entries({ ...step.outcomes, open_dead_letters: openLetters?.get(step.name) }).filter(
+      ([name, count]) => count > 0 && name !== "processed" && !(openLetters && name === "dead_letters"),
+    );
   const columns = [
     { title: "Step", grow: true, cell: (step) => html`<b>${step.name}</b>` },
     {
@@ -61,7 +67,7 @@ function Steps({ app }) {
       title: "Records",
       number: true,
       optional: true,
-      hint: "Since the workers started",
+      hint: TOTALS,
       cell: (step) => format.count(step.outcomes.processed),
     },
     { title: "Rate", number: true, cell: (step) => format.rate(step.rates.processed) },
@@ -80,7 +86,7 @@ function Steps({ app }) {
   ];
   return html`<${Busiest} activity=${activity} />
     <${Card}><${Topology} activity=${activity} flows=${app.topic_flows} /><//>
-    <${Card} title="Steps"><${Table} columns=${columns} rows=${rows} /><//>`;
+    <${Card} title="Steps" note=${TOTALS}><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
 function progressOf(task) {
@@ -159,7 +165,7 @@ function Connectors({ app }) {
     html`<${Link} to=${["groups", one.group]}>${format.count(app.sink_lags[one.group])}<//>`;
   const columns = [...CONNECTOR_COLUMNS, { title: "Lag", number: true, cell: lag }];
   const rows = app.activity.connectors;
-  return rows.length > 0 && html`<${Card} title="Connectors"><${Table} columns=${columns} rows=${rows} /><//>`;
+  return rows.length > 0 && html`<${Card} title="Connectors" note=${TOTALS}><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
 const ERROR_COLUMNS = [
@@ -187,6 +193,8 @@ function errorDetail(error) {
 
 function App({ app, query }) {
   const { workers, errors } = app.activity;
+  const letters = useApi("letters", { app: app.name, limit: 1 }, { everyMs: LETTERS_MS });
+  const openLetters = letters.data && new Map(letters.data.open_by_step);
   const tasks = workers.flatMap(
     (worker) => worker.report?.tasks.map((task) => ({ ...task, worker: worker.address })) ?? [],
   );
@@ -205,13 +213,14 @@ function App({ app, query }) {
     ["Tasks", silent === workers.length ? format.UNKNOWN : tasks.length],
     ["Tables", silent === workers.length ? format.UNKNOWN : app.activity.graph.tables.length],
   ]} />
+    <${Missed} by=${app} />
     ${
       silent > 0 &&
       silent < workers.length &&
       html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`
     }
     <${Tabs} path=${["apps", app.name]} current=${query.tab} tabs=${[
-      { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} /><${Connectors} app=${app} />` },
+      { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} openLetters=${openLetters} /><${Connectors} app=${app} />` },
       {
         id: "tasks",
         title: "Tasks",
@@ -231,13 +240,14 @@ function App({ app, query }) {
         show: () =>
           table(
             { columns: ERROR_COLUMNS, rows: errors, rowKey: errorKey, detail: errorDetail },
-            "No step has failed since the workers started",
+            "No step has failed since the living workers started",
           ),
       },
       {
         id: "letters",
         title: "Dead letters",
-        show: () => html`<${Letters} app=${app.name} query=${query} />`,
+        count: letters.data?.total,
+        show: () => html`<${Letters} app=${app.name} query=${query} onChange=${letters.reload} />`,
       },
     ]} />`;
 }

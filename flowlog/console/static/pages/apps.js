@@ -1,6 +1,6 @@
 // The list of apps.
 
-import { Card, Icon, Link, Page, State, Waited } from "../components/basics.js";
+import { Card, Icon, Link, Page, State, Unread, Waited } from "../components/basics.js";
 import { Empty, Loaded } from "../components/states.js";
 import { Pager, Search, Table } from "../components/table.js";
 import { useApi } from "../lib/api.js";
@@ -32,7 +32,7 @@ const COLUMNS = [
   },
   { title: "Workers", number: true, optional: true, cell: (app) => app.worker_count },
   { title: "Input", number: true, cell: (app) => format.rate(app.rate) },
-  { title: "Lag", number: true, optional: true, cell: (app) => format.count(app.lag) },
+  { title: "Lag", number: true, optional: true, cell: (app) => html`<${Unread} of=${app} />` },
   { title: "Behind", number: true, optional: true, cell: (app) => html`<${Waited} of=${app} />` },
 ];
 

@@ -1,9 +1,9 @@
 // One consumer group: lag over time, partitions, members, and the reset with its plan.
 
-import { Badge, Card, Field, Link, Page, Select, State, Stats, Waited } from "../components/basics.js";
+import { Badge, Card, Field, Link, Page, Select, State, Stats, Unread, Waited } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { ChangeDialog, Opens } from "../components/dialogs.js";
-import { Empty, Loaded } from "../components/states.js";
+import { Empty, Loaded, Notice } from "../components/states.js";
 import { Table } from "../components/table.js";
 import { useApi } from "../lib/api.js";
 import * as format from "../lib/format.js";
@@ -35,7 +35,7 @@ const PARTITION_COLUMNS = [
   },
   { title: "Committed", number: true, optional: true, cell: (one) => format.count(one.committed_offset) },
   { title: "End", number: true, optional: true, cell: (one) => format.count(one.end_offset) },
-  { title: "Lag", number: true, cell: (one) => format.count(one.lag) },
+  { title: "Lag", number: true, cell: (one) => html`<${Unread} of=${one} />` },
   { title: "Behind", number: true, cell: (one) => html`<${Waited} of=${one} />` },
 ];
 const MEMBER_COLUMNS = [
@@ -61,6 +61,14 @@ export function LagCharts({ group: { history } }) {
       ${chart("Oldest unread record", history.lag_seconds, format.duration, isUntold ? "This broker does not tell" : undefined)}
     <//>
   </div>`;
+}
+
+export function Missed({ by }) {
+  if (!by.deleted_unread) return null;
+  return html`<${Notice} tone="bad">
+    <strong>${format.plural(by.deleted_unread, "record")} were deleted before they were read.</strong>
+    <p>The likely cause is retention, which counts from the records' own timestamps. Raise it, and send them again.</p>
+  <//>`;
 }
 
 function ResetDialog({ group, ...props }) {
@@ -105,6 +113,7 @@ function Group({ group }) {
     ["Protocol", group.type || format.UNKNOWN],
     ["Assignor", group.assignor || format.UNKNOWN],
   ]} />
+    <${Missed} by=${group} />
     <${LagCharts} group=${group} />
     <${Card} title="Partitions">
       <${Table} columns=${PARTITION_COLUMNS} rows=${group.partitions}

@@ -1,6 +1,6 @@
 // The list of consumer groups.
 
-import { Badge, Card, Link, Page, State, Waited } from "../components/basics.js";
+import { Badge, Card, Link, Page, State, Unread, Waited } from "../components/basics.js";
 import { Sparkline } from "../components/chart.js";
 import { Empty, Loaded } from "../components/states.js";
 import { listQuery, Pager, Search, Table } from "../components/table.js";
@@ -26,7 +26,7 @@ const COLUMNS = [
     cell: (group) => format.rate(group.rate),
   },
   { title: "", optional: true, cell: (group) => html`<${Sparkline} values=${group.trend} />` },
-  { title: "Lag", sort: "lag", number: true, cell: (group) => format.count(group.lag) },
+  { title: "Lag", sort: "lag", number: true, cell: (group) => html`<${Unread} of=${group} />` },
   {
     title: "Behind",
     sort: "lag_seconds",

@@ -1,6 +1,6 @@
 // Health in one sentence, rates, the largest lags, and open problems.
 
-import { Card, Icon, Link, Page, State, Stats, Waited } from "../components/basics.js";
+import { Card, Icon, Link, Page, State, Stats, Unread, Waited } from "../components/basics.js";
 import { Chart, Sparkline } from "../components/chart.js";
 import { Empty, Loaded } from "../components/states.js";
 import { Table } from "../components/table.js";
@@ -29,7 +29,7 @@ const APP_COLUMNS = [
 const LAG_COLUMNS = [
   { title: "Group", grow: true, cell: (group) => html`<${GroupLink} group=${group} />` },
   trend,
-  { title: "Lag", number: true, cell: (group) => format.count(group.lag) },
+  { title: "Lag", number: true, cell: (group) => html`<${Unread} of=${group} />` },
   { title: "Behind", number: true, cell: (group) => html`<${Waited} of=${group} />` },
 ];
 const TOPIC_COLUMNS = [
@@ -50,6 +50,9 @@ function Problem({ severity, text, detail, page, name }) {
     </a>
   </li>`;
 }
+
+/** What a failed refresh leaves of the last verdict. */
+const UNKNOWN_HEALTH = { health: "error", verdict: "The cluster's health is not known.", problems: [] };
 
 function Overview({ home }) {
   const [tone, icon] = HEALTH[home.health];
@@ -85,12 +88,12 @@ function Overview({ home }) {
       <//>
       <${Card} title="Busiest topics">
         <${Table} columns=${TOPIC_COLUMNS} rows=${home.topics}
-          empty=${html`<${Empty} icon="layers" title="Nothing is being written" />`} />
+          empty=${html`<${Empty} icon="layers" title=${home.is_measuring ? "Measuring…" : "Nothing is being written"} />`} />
       <//>
     </div>`;
 }
 
 export function HomePage() {
   const home = useApi("home");
-  return html`<${Page} title="Home"><${Loaded} from=${home}>${(data) => html`<${Overview} home=${data} />`}<//><//>`;
+  return html`<${Page} title="Home"><${Loaded} from=${home}>${(data) => html`<${Overview} home=${home.error ? { ...data, ...UNKNOWN_HEALTH } : data} />`}<//><//>`;
 }

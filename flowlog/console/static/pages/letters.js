@@ -32,9 +32,13 @@ function detail({ note, origin, traceback, record }) {
   </div>`;
 }
 
-export function Letters({ app, query }) {
+export function Letters({ app, query, onChange }) {
   // Each request reads all letters, so the list is not refreshed by itself.
   const letters = useApi("letters", { app, settled: query.settled, offset: query.offset }, { everyMs: 0 });
+  function reload() {
+    letters.reload();
+    onChange?.();
+  }
   const [ticked, setTicked] = useState([]);
   const [action, setAction] = useState(null);
   const open = (letters.data?.letters ?? []).filter((letter) => !letter.is_settled);
@@ -69,7 +73,7 @@ export function Letters({ app, query }) {
       <span class="push" />
       <${Check} label="Replayed and dropped" checked=${Boolean(query.settled)}
         onChange=${(settled) => setQuery({ settled, offset: null })} />
-      <${Button} icon="refresh-cw" label="Refresh" onClick=${letters.reload} />
+      <${Button} icon="refresh-cw" label="Refresh" onClick=${reload} />
     </div>
     <${Loaded} from=${letters}>
       ${(
@@ -86,7 +90,7 @@ export function Letters({ app, query }) {
         tone=${action === "Drop" ? "danger" : "primary"}
       path="letters/${action.toLowerCase()}" planColumns=${[idColumn, stepColumn, errorColumn]}
       body=${(_, plan) => ({ app, ids: (plan ?? chosen).map((letter) => letter.id) })}
-      onDone=${letters.reload} onClose=${() => setAction(null)} />`
+      onDone=${reload} onClose=${() => setAction(null)} />`
     }
   <//>`;
 }

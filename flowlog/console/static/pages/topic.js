@@ -1,6 +1,6 @@
 // One topic: its records, partitions, readers and settings. Also the page of one record.
 
-import { Card, Page, State, Stats, Tabs, Waited } from "../components/basics.js";
+import { Card, Page, State, Stats, Tabs, Unread, Waited } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { ChangeDialog, Opens } from "../components/dialogs.js";
 import { ProduceDialog, RecordDetail } from "../components/record.js";
@@ -44,7 +44,7 @@ const PARTITION_COLUMNS = [
 const GROUP_COLUMNS = [
   { title: "Group", grow: true, cell: (group) => html`<${GroupLink} group=${group} />` },
   { title: "State", optional: true, cell: (group) => html`<${State} of=${group.state} />` },
-  { title: "Lag", number: true, cell: (group) => format.count(group.lag) },
+  { title: "Lag", number: true, cell: (group) => html`<${Unread} of=${group} />` },
   { title: "Behind", number: true, cell: (group) => html`<${Waited} of=${group} />` },
 ];
 
