@@ -213,6 +213,8 @@ def _python_rows(arrow: Any, batch: Any) -> Iterator[dict[str, Any]]:
     for column in batch.columns:
         if arrow.types.is_timestamp(column.type):
             column = column.cast(arrow.timestamp("us", column.type.tz), safe=False)
+        elif column.type == arrow.duration("ns"):
+            column = column.cast(arrow.duration("us"), safe=False)
         is_map = arrow.types.is_map(column.type)
         values = column.to_pylist()
         columns.append([one if one is None else dict(one) for one in values] if is_map else values)

@@ -11,6 +11,7 @@ import pytest
 from confluent_kafka import Producer
 
 from flowlog.cli import export_files, state
+from tests.registry.serving import serving
 
 
 @pytest.fixture
@@ -118,6 +119,16 @@ def test_json_lines_keep_their_digits_and_parquet_has_exact_types(ask, mixed, tm
     types = [str(table[name].type) for name in ("_timestamp", "n", "big", "x", "_deleted")]
     assert types == ["timestamp[ms, tz=UTC]", "int64", "string", "double", "bool"]
     assert table["n"].to_pylist() == [1, -2, None, None, None]
+
+
+def test_csv_goes_to_avro_and_back(ask, topic, tmp_path):
+    fields = [{"name": "id", "type": "string"}, {"name": "price", "type": "double"}]
+    schema = tmp_path / "sale.avsc"
+    schema.write_text(json.dumps({"type": "record", "name": "Sale", "fields": fields}))
+    with serving() as registry:
+        options = "--format", "csv", "--registry", registry.url
+        ask("produce", topic, *options, "--value-schema", str(schema), stdin="id;price\n007;1,5\n")
+        assert ask("export", topic, *options, "--values-only") == "id,price\r\n007,1.5\r\n"
 
 
 def test_an_export_leaves_out_aborted_records(ask, topic, flowlog_broker):

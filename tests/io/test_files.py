@@ -192,7 +192,8 @@ def test_parquet_columns_become_the_fields_types(tmp_path):
         tags: list[str]
 
     prices, times = [Decimal("1.10")], pyarrow.array([1_000_000_001], pyarrow.timestamp("ns"))
-    data = parquet_of(price=prices, exact=prices, at=times, tags=['["a"]'])
+    unused = pyarrow.array([1], pyarrow.duration("ns"))
+    data = parquet_of(price=prices, exact=prices, at=times, tags=['["a"]'], took=unused)
     (tmp_path / "a.parquet").write_bytes(data)
     values = Driver(fl.io.files(tmp_path, value=Sale, settle="0s")).poll()
     assert values == [Sale(1.1, Decimal("1.10"), datetime(1970, 1, 1, 0, 0, 1), ["a"])]
