@@ -9,6 +9,7 @@ which wants to know of a failure and not what causes it.
 from __future__ import annotations
 
 import gc
+import os
 import signal
 import sys
 from pathlib import Path
@@ -16,6 +17,9 @@ from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
+
+# Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 # A time limit on an example would make every test a timed one.
 UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}

@@ -15,8 +15,7 @@ from flowlog.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.e2e.waiting import wait_until
 
-# Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
-os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # As in conftest.py, for use without pytest.
 
 BUCKET: Final = "archive"
 WAIT_S: Final = 120.0
