@@ -6,7 +6,7 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -40,6 +40,7 @@ INPUT_COLUMNS = (
     Column("partitions", "number"),
     Column("lag", "count"),
     Column("lag_seconds", "seconds"),
+    Column("deleted_unread", "count", wide=True),
 )
 TABLE_COLUMNS = (Column("table"), Column("topic"), Column("partitions", "number"))
 TOPIC_COLUMNS = (
@@ -68,6 +69,7 @@ command.add_command(rebuild_command)
 @click.argument("app")
 def describe_command(app: str) -> None:
     """Show APP's workers, lag, tables and topics, and what keeps it from starting."""
+    from flowlog.client.group_offsets import deleted_notes
     from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
 
     chosen = options.current()
@@ -88,6 +90,8 @@ def describe_command(app: str) -> None:
         for member in members
     ]
     inputs = input_rows(cluster, name, topology, chosen.note)
+    for note in deleted_notes((row["topic"], row["deleted_unread"]) for row in inputs):
+        chosen.note(f"warning: {note}")
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,
@@ -201,6 +205,8 @@ def reset_command(
         "output topics keep their old records, including rows that the app no longer computes:"
         " delete a topic that must match its table"
     )
+    for note in _connector_notes(name, topology, inventory.partition_counts):
+        chosen.note(note)
     if dry_run:
         return
     if not yes:
@@ -221,6 +227,24 @@ def reset_command(
         error.try_command = ""
         raise
     chosen.note(f"reset {name}; its next worker begins at {position}")
+
+
+def _connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) -> Iterator[str]:
+    """What a reset means for sources and sinks. Without the code, their topics give them away."""
+    from flowlog.streams.topology.names import name_and_version
+
+    if topology is None:
+        prefix = f"{name_and_version(app)[0]}-"
+        if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
+            yield "sources keep their positions; sinks of steps and tables get all results again"
+        return
+    for one in topology.connectors:
+        if one.kind == "source":
+            yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
+        elif one.is_table:
+            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more"
+        elif one.owns_topic:
+            yield f"warning: sink {one.name} appends all results again: empty its target first"
 
 
 def _skipped_input(cluster: Any, plan: ResetPlan) -> str:
@@ -319,6 +343,7 @@ def input_rows(
             "lag_seconds": None
             if any(part.lag_seconds is None for part in parts)
             else max(part.lag_seconds for part in parts),
+            "deleted_unread": sum(part.deleted for part in parts),
         }
         for topic, parts in by_topic.items()
     ]

@@ -130,6 +130,16 @@ ALERTS: Final = (
         "`flowlog groups describe` shows whether it has members. For an app, `flowlog app top` names the slow step.",
     ),
     Alert(
+        "FlowlogRecordsDeletedUnread",
+        "critical",
+        "0m",
+        "max by (group, topic) (max_over_time(flowlog_group_deleted_unread_records[1h])"
+        " or label_replace(max_over_time(flowlog_stream_deleted_unread_records[1h]),"
+        ' "group", "$1", "app", "(.*)")) > 0',
+        "{{ $value }} records of {{ $labels.topic }} were deleted before {{ $labels.group }} read them.",
+        "Raise the topic's retention, and send them again. `retention.ms` counts from the records' own timestamps.",
+    ),
+    Alert(
         "FlowlogWorkerDown",
         "warning",
         "2m",
@@ -161,6 +171,23 @@ ALERTS: Final = (
         'sum by (app, step) (increase(flowlog_stream_records_total{outcome="dead_letters"}[15m])) > 0',
         "Step {{ $labels.step }} of {{ $labels.app }} has new dead letters.",
         "See them with `flowlog dlq list`, fix the cause, then run `flowlog dlq replay`.",
+    ),
+    Alert(
+        "FlowlogConnectorRetrying",
+        "warning",
+        "5m",
+        'max by (app, connector) (flowlog_stream_connector_state{state="retrying"}) == 1',
+        "Connector {{ $labels.connector }} of {{ $labels.app }} keeps failing.",
+        "`flowlog app top` shows its error. It goes on by itself when the other side is back.",
+    ),
+    Alert(
+        "FlowlogConnectorBadRows",
+        "warning",
+        "0m",
+        "sum by (app, connector)"
+        ' (increase(flowlog_stream_connector_records_total{outcome!="processed"}[15m])) > 0',
+        "Connector {{ $labels.connector }} of {{ $labels.app }} has left out bad rows.",
+        "The worker's log names them, and `flowlog dlq list` has those that were kept.",
     ),
 )
 
