@@ -143,12 +143,12 @@ def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
 @click.argument("partition", type=click.IntRange(min=0))
 @click.argument("start_offset", type=click.IntRange(min=0))
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--force", is_flag=True, help="Abort even if its coordinator knows it.")
+@click.option("--force", is_flag=True, help="Abort even if it is not known to hang.")
 def abort_command(topic: str, partition: int, start_offset: int, yes: bool, force: bool) -> None:
     """Abort the transaction that is open in a partition from START_OFFSET on.
 
     If its coordinator knows the transaction, --force is required: it will end by itself, and may
-    still be committed in other partitions.
+    still be committed in other partitions. It is also required if ACLs may hide the transaction.
     """
     chosen = options.current()
     with _admin(chosen) as admin:

@@ -141,7 +141,7 @@ class Cluster:
         return self._fetch_metadata(self.admin)
 
     def topic_names(self) -> tuple[str, ...]:
-        """Every topic there is, internal ones too, sorted."""
+        """Every topic that the ACLs show, internal ones too, sorted; see `refuse_hidden`."""
         return tuple(sorted(self.metadata().topics))
 
     def partitions_of(self, topic: str) -> tuple[int, ...]:
@@ -157,19 +157,33 @@ class Cluster:
 
     def missing(self, topic: str, known: Iterable[str]) -> ClientError:
         """The error for a topic that the metadata lacks: it also lacks those that ACLs hide."""
-        from confluent_kafka import TopicCollection
-
         try:
-            asked = self.admin.describe_topics(
-                TopicCollection([topic]), request_timeout=self.timeout_s
-            )
-            self.wait(asked[topic], f"use topic {topic!r}", Permission("Describe", "topic", topic))
+            self.refuse_hidden([topic])
         except ClientError as error:
             if error.code == NOT_ALLOWED:
                 return error
         except ValueError:  # an empty name
             pass
         return topic_not_found(topic, known)
+
+    def refuse_hidden(self, topics: Iterable[str]) -> None:
+        """Ask by name for topics that the metadata lacks, before taking them for absent.
+
+        Raises:
+            ClientError: NOT_ALLOWED if the ACLs hide one, or the cluster does not respond.
+        """
+        from confluent_kafka import TopicCollection
+
+        if not (names := sorted(set(topics))):
+            return
+        asked = self.admin.describe_topics(TopicCollection(names), request_timeout=self.timeout_s)
+        for topic in names:
+            needed = Permission("Describe", "topic", topic)
+            try:
+                self.wait(asked[topic], f"use topic {topic!r}", needed)
+            except ClientError as error:
+                if error.code in (NOT_ALLOWED, CANNOT_CONNECT, TIMED_OUT):
+                    raise
 
     def wait(self, future: Future[T], action: str, *needs: Permission, margin_s: float = 5.0) -> T:
         """The future's result; `action` completes "cannot ..." in the error, and a denial names `needs`.

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from typing import Any, Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.acls import Pattern, Resource
+from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.permissions import Permission
 from flowlog.client.settings import Address
 from flowlog.wire import messages
@@ -70,6 +74,7 @@ TRANSACTION_KEY: Final = 1
 DURATION_FILTER_SINCE: Final = 1
 PATTERN_SINCE: Final = 2
 NO_OFFSET: Final = -1
+STATE_TOPIC: Final = "__transaction_state"
 
 
 class TransactionAdmin:
@@ -89,7 +94,7 @@ class TransactionAdmin:
     def list_transactions(self, filters: Filters) -> list[Listing]:
         """The transactional ids of every coordinator."""
         return self._cluster.ask_coordinators(
-            "__transaction_state", lambda: list(self.list_online(filters))
+            STATE_TOPIC, lambda: list(self.list_online(filters))
         )
 
     def list_online(self, filters: Filters) -> Iterator[Listing]:
@@ -191,20 +196,31 @@ class TransactionAdmin:
     def find_hanging(
         self, topics: Iterable[str] = (), *, now_ms: int, max_timeout_ms: int
     ) -> list[Hanging]:
-        """The transactions that no coordinator will end, in these topics or else in all."""
+        """The transactions that no coordinator will end, in these topics or else in all.
+
+        Raises NOT_ALLOWED if the ACLs may hide the transactional id of one that is old enough.
+        """
         partitions = [key for topic in topics or self.topics() for key in self.partitions_of(topic)]
         producers = self.producers_of(partitions)
         candidates = old_enough(producers, now_ms=now_ms, max_timeout_ms=max_timeout_ms)
         found = list(hanging(candidates, self._of_producer))
-        return still_open(found, self.producers_of({one.state.partition for one in found}))
+        found = still_open(found, self.producers_of({one.state.partition for one in found}))
+        if unlisted := [one.state for one in found if one.transactional_id is None]:
+            self._require_whole_list(unlisted[0], hint="ask as a user who may")
+        return found
 
     def abortable(
         self, partition: TopicPartition, start_offset: int, *, force: bool = False
     ) -> ProducerState:
         """The transaction that is open from this offset on. Without `force`, it must hang."""
         state = self._open_at(partition, start_offset)
+        if force:
+            return state
         owner = self._of_producer(state.producer_id)
-        if owner is not None and state.partition in owner.partitions and not force:
+        if owner is None:
+            hint = "ask as a user who may; --force aborts it even if its producer is at work"
+            self._require_whole_list(state, hint=hint)
+        elif state.partition in owner.partitions:
             raise ClientError(
                 f"the transaction does not hang: {owner.transactional_id!r} is {owner.state}",
                 code="TRANSACTION_NOT_HANGING",
@@ -219,6 +235,47 @@ class TransactionAdmin:
         for listing in self.list_transactions(Filters(producer_ids=(producer_id,))):
             return self.describe(listing.transactional_id)
         return None
+
+    def _require_whole_list(self, unlisted: ProducerState, *, hint: str) -> None:
+        """Brokers list only what the user may describe, so being absent proves nothing by itself."""
+        try:
+            self._refuse_hidden_ids()
+            # Without this topic's leaders, an offline coordinator would go unnoticed.
+            self._cluster.refuse_hidden({STATE_TOPIC} - self._metadata.topics.keys())
+        except ClientError as error:
+            if error.code != NOT_ALLOWED:
+                raise
+            raise ClientError(
+                f"cannot tell whether the transaction in {_name(unlisted.partition)} from offset"
+                f" {unlisted.start_offset} hangs: that needs Describe on all transactional ids, on"
+                f" the topic {STATE_TOPIC} and on the cluster",
+                code=NOT_ALLOWED,
+                hint=hint,
+            ) from error
+
+    def _refuse_hidden_ids(self) -> None:
+        """Ask for an id that no ACL names, and for one under each ACL: any may be denied."""
+        try:
+            with closing(AclAdmin(self._cluster.settings)) as admin:
+                acls = admin.acls()
+        except ClientError as error:
+            if error.code in ("NO_AUTHORIZER", "UNSUPPORTED_VERSION"):
+                return
+            raise
+        unused = secrets.token_hex(8)
+        names = {unused} | {
+            acl.resource_name + (unused if acl.pattern_type == Pattern.PREFIXED else "")
+            for acl in acls
+            if acl.resource_type == Resource.TRANSACTIONAL_ID
+        }
+        request = messages.describe_transactions.DescribeTransactionsRequest(
+            transactional_ids=tuple(sorted(names))
+        )
+        address = self._wire.pick(list(self._addresses.values()))
+        response = self._wire.call(address, DESCRIBE_TRANSACTIONS, (0, 0), request)
+        for row in response.transaction_states:
+            if row.error_code == ErrorCode.transactional_id_authorization_failed:
+                raise ClientError(f"the ACLs hide {row.transactional_id!r}", code=NOT_ALLOWED)
 
     def _open_at(self, partition: TopicPartition, start_offset: int) -> ProducerState:
         topic, index = partition

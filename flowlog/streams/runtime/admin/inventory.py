@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.groups import GroupMember, describe_group, list_groups
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import describe_topics
@@ -50,6 +50,7 @@ class Inventory:
     topic_ids: of the topics that the code reads or owns.
     fresh: the partitions whose offsets a flowlog command has set; see `NOTHING_READ`.
     definitions: its definition log, oldest first; needs the code.
+    unlisted_topics: those that its commits or code name, and that are absent or hidden by ACLs.
     """
 
     app: str
@@ -62,6 +63,7 @@ class Inventory:
     topic_ids: Mapping[str, str] = field(default_factory=dict)
     fresh: frozenset[Partition] = frozenset()
     definitions: tuple[Definition, ...] = ()
+    unlisted_topics: frozenset[str] = frozenset()
 
     @property
     def has_first_format(self) -> bool:
@@ -152,6 +154,7 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
     found = named | similar
     used = found if topology is None else {topic.name for topic in topology.internal_topics}
     owners = _other_owners(cluster, app, similar | (named - used))
+    owners |= _hidden_owners(cluster, app, similar if topology is None else similar - used, counts)
     own, unused = used - owners.keys(), found - used - owners.keys()
     watched = set() if topology is None else own | set(topology.source_topics())
     described = describe_topics(cluster, watched & counts.keys())
@@ -166,6 +169,7 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
         {name: one.topic_id for name, one in described.items()},
         frozenset(commits.fresh),
         () if topology is None or reset_topic(app) in counts else read_definitions(cluster, app),
+        frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
     )
 
 
@@ -202,4 +206,22 @@ def _other_owners(cluster: Cluster, app: str, topics: Collection[str]) -> dict[s
         if name != app and any(topic.startswith(f"{name}-") for topic in topics):
             named = _named(name, committed_positions(cluster, name).values())
             found |= dict.fromkeys(named.intersection(topics), name)
+    return found
+
+
+def _hidden_owners(
+    cluster: Cluster, app: str, topics: Collection[str], listed: Collection[str]
+) -> dict[str, str]:
+    """Like `_other_owners`, for apps whose groups the ACLs hide: their definition logs show them."""
+    found: dict[str, str] = {}
+    for name in (one.removesuffix(DEFINITION_SUFFIX) for one in listed):
+        if not name.startswith(f"{app}-") or definition_topic(name) not in listed:
+            continue
+        if theirs := [topic for topic in topics if kind_of(name, topic)]:
+            try:
+                committed_positions(cluster, name)
+            except ClientError as error:
+                if error.code != NOT_ALLOWED:
+                    raise
+                found |= dict.fromkeys(theirs, name)
     return found

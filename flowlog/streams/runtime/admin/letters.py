@@ -38,6 +38,8 @@ class AppLetters:
         self.app = name_and_version(app)[0]
         known = {dlq_topic(app), *(topology.dead_letter_topics if topology else ())}
         self.topics = sorted(set(topics) or known.intersection(cluster.topic_names()))
+        expected = (topology and topology.dead_letter_topics) or known
+        cluster.refuse_hidden(() if topics else set(expected).difference(self.topics))
         self._cluster = cluster
         self._log = ReplayLog()
         self._next_offset = 0
@@ -104,6 +106,7 @@ class AppLetters:
             if last_stable_offsets(self._cluster, [part])[part] >= self._unread_end:
                 self._unread.clear()
         elif not self._next_offset and topic not in self._cluster.topic_names():
+            self._cluster.refuse_hidden([topic])
             return False
         records = read_log(self._cluster, topic, self._next_offset)
         for record in records:

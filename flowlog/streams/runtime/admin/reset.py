@@ -80,6 +80,7 @@ def plan_reset(
             that commands are sent again.
     """
     refuse_running(cluster, inventory)
+    cluster.refuse_hidden(inventory.unlisted_topics)
     attempts = read_attempts(cluster, inventory.app) if inventory.is_resetting else []
     left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
     own = {*inventory.internal_topics, *inventory.abandoned_topics, *inventory.cron_topics, *left}

@@ -521,6 +521,7 @@ class Rebuild:
     def _topics_of(self, app: str) -> tuple[str, ...]:
         """A version's internal topics, as named in its commits."""
         inventory = take_inventory(self._cluster, app)
+        self._cluster.refuse_hidden(inventory.unlisted_topics)
         named = {changelog_topic(app, table) for table in inventory.tables}
         named |= {definition_topic(app), *inventory.cron_topics}
         named |= {topic for position in inventory.positions.values() for topic in position.sent}
@@ -540,6 +541,7 @@ class Rebuild:
             # The cluster sends no notification, so poll.
             time.sleep(POLL_INTERVAL_S)
         inventory = take_inventory(self._cluster, app)
+        self._cluster.refuse_hidden(inventory.unlisted_topics)
         known = inventory.partition_counts.keys()
         own = *inventory.internal_topics, *inventory.cron_topics
         wanted = {*(own if topics is None else topics), reset_topic(app)}
