@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from flowlog.client.cluster import Cluster, probe
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
-from flowlog.client.errors import NO_COORDINATOR, ClientError, is_transient
+from flowlog.client.errors import NO_COORDINATOR, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.groups import GroupSummary, list_groups
 from flowlog.client.many_commits import Commits, commits_of_groups
 from flowlog.client.offsets import Partition, end_offsets
@@ -23,6 +23,7 @@ from flowlog.errors import FlowlogError
 from .catalog import Catalog
 
 APP_COMMIT: Final = '{"flowlog":'
+DENIED_PAUSE_S: Final = 3600.0
 
 
 class Lag(NamedTuple):
@@ -69,6 +70,7 @@ class Sample:
     """What could not be read is missing, and is among the `problems`.
 
     has_quorum: whether the cluster describes its quorum to this client.
+    quorum_due_s: after a denial, when to ask again. Each one is a line in the audit log.
     rates: by topic, in offsets per second. Transaction markers have offsets too.
     """
 
@@ -76,6 +78,7 @@ class Sample:
     catalog: Catalog
     state: ClusterState
     has_quorum: bool = False
+    quorum_due_s: float = 0.0
     ends: Mapping[Partition, int] = field(default_factory=dict)
     ends_s: float = 0.0
     rates: Mapping[str, float] = field(default_factory=dict)
@@ -96,8 +99,10 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
     state = ClusterState(catalog.cluster_id, None, catalog.brokers, partitions, ())
     sample = Sample(SystemClock().now_ms(), catalog, state)
     unreachable = _unreachable(sample)
-    with _part(sample, "brokers"):
-        _read_quorum(cluster, sample)
+    sample.quorum_due_s = before.quorum_due_s if before else 0.0
+    if time.monotonic() >= sample.quorum_due_s:
+        with _part(sample, "brokers"):
+            _read_quorum(cluster, sample)
     sample.problems += [
         problem
         for problem in sample.state.problems(SystemClock().now_ms())
@@ -162,6 +167,8 @@ def _read_quorum(cluster: Cluster, sample: Sample) -> None:
     except FlowlogError as error:
         if isinstance(error, ClientError) and is_transient(error):
             raise
+        if error.code == NOT_ALLOWED:
+            sample.quorum_due_s = time.monotonic() + DENIED_PAUSE_S
 
 
 def _lags(

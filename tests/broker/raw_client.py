@@ -19,6 +19,7 @@ class RawClient:
 
     def __init__(self, stream: SocketStream) -> None:
         self.stream = stream
+        self.client_id: str | None = None
         self._correlation_id = 0
         self._received = bytearray()
 
@@ -41,7 +42,9 @@ class RawClient:
 
     async def send_body(self, api_key: int, version: int, body: bytes) -> int:
         self._correlation_id += 1
-        header = struct.pack(">hhih", api_key, version, self._correlation_id, -1)
+        name = (self.client_id or "").encode()
+        header = struct.pack(">hhih", api_key, version, self._correlation_id, len(name) or -1)
+        header += name
         if is_flexible(api_key, version):
             header += b"\0"
         await self.send_bytes(struct.pack(">i", len(header) + len(body)) + header + body)

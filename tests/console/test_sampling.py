@@ -114,3 +114,21 @@ def test_a_sample_asks_for_all_metadata_once(cluster, flowlog_topic, monkeypatch
     read = shared.read()
     assert sample.take_sample(shared, read, None).groups[topic].lag().lag == 1
     assert shared.recent() is read
+
+
+@pytest.mark.e2e
+def test_a_denied_look_at_the_quorum_is_not_repeated_with_each_sample(cluster, monkeypatch):
+    asked = []
+
+    def deny(*_):
+        asked.append(True)
+        raise ClientError("denied", code="NOT_ALLOWED")
+
+    monkeypatch.setattr(sample.ClusterAdmin, "describe", deny)
+    read, taken = CatalogCache(cluster.settings).read(), None
+    for _ in range(3):
+        taken = sample.take_sample(cluster, read, taken)
+    assert len(asked) == 1
+    taken.quorum_due_s -= sample.DENIED_PAUSE_S
+    sample.take_sample(cluster, read, taken)
+    assert len(asked) == 2

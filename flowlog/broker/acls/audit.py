@@ -18,6 +18,7 @@ from flowlog.logs import ARGUMENT_MAX, escaped, shortened
 PERIOD_MS: Final = 10_000
 DENIALS_MAX: Final = 100
 """Lines for one principal in a period."""
+ROUTINE_PERIOD_MS: Final = 3_600_000
 TEXT_MAX: Final = 400
 ESCAPED_TEXT_MAX: Final = 40
 """For text that is mostly escapes, which take up to ten characters each."""
@@ -37,12 +38,14 @@ class _Denials:
 
 
 class Audit:
-    """A denial that repeats within `PERIOD_MS` is logged once. No change is left out."""
+    """A denial that repeats within `PERIOD_MS` is logged once. Changes have no such limit."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._period_end_ms = 0
         self._denials: dict[str, _Denials] = {}
+        self._routine_end_ms = 0
+        self._routine: set[tuple[str, str]] = set()
 
     def denied(
         self, operation: Operation, resource: Resource, name: str, *, principal: str, host: str
@@ -64,6 +67,14 @@ class Audit:
             denials.is_cut_off = True
             text = "denied principal=%s: further denials are left out for up to %d s"
             logger.warning(text, _quoted(principal), PERIOD_MS // 1000, extra=UNLIMITED)
+
+    def is_routine_due(self, name: str, *, principal: str) -> bool:
+        """True once in `ROUTINE_PERIOD_MS` for each principal and existing resource."""
+        if (now_ms := self._clock.monotonic_ms()) >= self._routine_end_ms:
+            self._routine_end_ms, self._routine = now_ms + ROUTINE_PERIOD_MS, set()
+        is_due = (principal, name) not in self._routine
+        self._routine.add((principal, name))
+        return is_due
 
     def changed(
         self,

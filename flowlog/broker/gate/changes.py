@@ -6,17 +6,22 @@ credentials are never logged: they may be secrets.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource, acl_of
+from flowlog.broker.acls.audit import Audit
 from flowlog.broker.handlers.create_acls import requested_acl
 from flowlog.broker.handlers.metadata import topics_to_create
 
 from .administration import config_resource
 from .rules import Call, Rule, name_of, rows_at
+
+_MARKER_SENDER: Final = re.compile(r"broker-\d+-txn-marker(s|-sender)")
+"""The client id of a transaction coordinator, in flowlog and in Apache Kafka."""
 
 
 class Change(NamedTuple):
@@ -55,11 +60,48 @@ def auto_created(call: Call) -> Any:
     return call.proceed(amend if names else None)
 
 
-def _log(call: Call, operation: Operation, changes: Iterable[Change]) -> None:
+def markers(call: Call) -> Any:
+    """Log the transactions that a client ends. Those of coordinators are no administration."""
+    if (
+        call.context.client.listener.is_for_brokers
+        and _MARKER_SENDER.fullmatch(call.context.client_id or "")
+        and call.may_on_cluster(Operation.CLUSTER_ACTION)
+    ):
+        return call.proceed()
+    return audited(Operation.ALTER, _ended_transactions)(call)
+
+
+def _ended_transactions(request: Any, response: Any) -> Iterator[Change]:
+    for asked, marker in zip(request.markers, response.markers, strict=True):
+        verb = "commit" if asked.transaction_result else "abort"
+        for topic in marker.topics:
+            for row in topic.partitions:
+                detail = f"{verb} producer {asked.producer_id} in partition {row.partition_index}"
+                yield Change(row, detail, Resource.TOPIC, topic.name)
+
+
+def deleted_records(call: Call) -> Any:
+    """Log each deletion, but only now and then that of a repartition topic: workers do it all day."""
+
+    def changes(_: Any, response: Any) -> Iterator[Change]:
+        for row in response.topics:
+            if not row.name.endswith("-repartition") or any(_errors(row)):
+                yield Change(row, "", Resource.TOPIC, row.name)
+            elif _audit(call).is_routine_due(row.name, principal=call.rights.principal):
+                yield Change(row, "logged once an hour", Resource.TOPIC, row.name)
+
+    return audited(Operation.DELETE, changes)(call)
+
+
+def _audit(call: Call) -> Audit:
     authorizer = call.context.services.authorizer
     assert authorizer is not None
+    return authorizer.audit
+
+
+def _log(call: Call, operation: Operation, changes: Iterable[Change]) -> None:
     for outcome, detail, resource, name in changes:
-        authorizer.audit.changed(
+        _audit(call).changed(
             operation,
             resource,
             name,

@@ -287,6 +287,40 @@ async def test_changes_and_denials_are_audited(world, server, admin, caplog):
     ]
 
 
+@pytest.mark.parametrize(
+    ("user", "client_id", "is_logged"),
+    [
+        ("ANONYMOUS", "flowlog", True),
+        ("alice", "broker-1-txn-markers", True),
+        ("ANONYMOUS", "broker-1-txn-markers", False),
+        ("ANONYMOUS", "broker-1-txn-marker-sender", False),
+    ],
+)
+async def test_markers_are_audited_unless_a_broker_sends_them(
+    world, server, admin, caplog, user, client_id, is_logged
+):
+    caplog.set_level(logging.INFO, "flowlog.audit")
+    await admin.grant(allow("alice", Op.ALTER, On.CLUSTER, CLUSTER_NAME))
+    client = await world.connect(server, user)
+    client.client_id = client_id
+    marker = {"producer_id": 7, "producer_epoch": 0, "transaction_result": False}
+    marker |= {"coordinator_epoch": 0, "topics": [{"name": "orders", "partition_indexes": [0]}]}
+    await client.ask("write_txn_markers", markers=[marker])
+    line = 'Topic:"orders" api=WriteTxnMarkers detail="abort producer 7 in partition 0" result=OK'
+    assert (line in caplog.text) == is_logged
+
+
+async def test_only_the_trimming_of_repartition_topics_is_audited_rarely(admin, caplog):
+    caplog.set_level(logging.INFO, "flowlog.audit")
+    await admin.create_topics("a-repartition")
+    for offset in 0, 0, 0, 99:
+        rows = [{"partition_index": 0, "offset": offset}]
+        topics = [{"name": name, "partitions": rows} for name in ("orders", "a-repartition")]
+        await admin.ask("delete_records", topics=topics, timeout_ms=30_000)
+    assert caplog.text.count('"orders" api=DeleteRecords') == 4
+    assert caplog.text.count('"a-repartition" api=DeleteRecords') == 2, "the first, and the failure"
+
+
 async def test_in_a_cluster_the_controller_judges_the_client_and_all_brokers_follow(
     world, tmp_path, caplog
 ):
