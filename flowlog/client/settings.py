@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 
 from flowlog.config.file import suggestion
@@ -20,6 +20,7 @@ from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError
 from flowlog.logs import Sparingly
 
+from .errors import AUTH_FAILED, code_of
 from .properties import COMMON, UNKNOWN
 from .tokens import with_first_token
 
@@ -104,6 +105,8 @@ class ClientSettings:
     """Of the topics that a worker creates; None for the broker's default."""
     http: HttpSettings = field(default_factory=HttpSettings)
     """For the HTTP ports of the cluster's workers."""
+    on_refused_login: Callable[[], None] | None = field(default=None, compare=False)
+    """Called when a client is polled after a broker has refused its login."""
 
     def __repr__(self) -> str:
         return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"
@@ -175,6 +178,8 @@ class ClientSettings:
             **own,
             **self.properties,
         }
+        if self.on_refused_login and self.protocol.startswith("sasl"):
+            config["error_cb"] = partial(_note_error, self.on_refused_login, config.get("error_cb"))
         if "transaction.timeout.ms" in own:
             limit_ms = self.number("transaction.timeout.ms", own["transaction.timeout.ms"])
             for name in _WITHIN_TRANSACTION:
@@ -186,6 +191,15 @@ class ClientSettings:
         """Like `librdkafka`, for a consumer that is given its partitions and never commits."""
         config = self.librdkafka({**own, "group.id": self.reader_group})
         return {**config, "enable.auto.commit": False}
+
+
+def _note_error(
+    on_refused_login: Callable[[], None], on_error: Callable[[Any], None] | None, error: Any
+) -> None:
+    if code_of(error) == AUTH_FAILED:
+        on_refused_login()
+    if on_error:
+        on_error(error)
 
 
 @cache  # All clients of a process share the properties: one warning is enough.

@@ -15,7 +15,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
+from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.group_offsets import PartitionLag, group_lag
 from flowlog.client.permissions import grant_app_command
 from flowlog.client.resolving import resolve_settings
@@ -30,6 +30,7 @@ from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import missing_snapshots, wait_for_snapshot
+from flowlog.streams.runtime.kafka.login_watch import LoginWatch
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.streams.runtime.queries.owners import Owners
@@ -111,7 +112,9 @@ class Worker:
             http=access or http_settings(load_config()),
         )
         self.access = settings.http
-        self._transport = KafkaTransport(settings)
+        self._logins = LoginWatch(settings, lambda: self._transport.cluster.known_addresses())
+        settings = dataclasses.replace(settings, on_refused_login=self._logins.note_refusal)
+        self._transport: KafkaTransport = KafkaTransport(settings)
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
@@ -149,8 +152,9 @@ class Worker:
         tuning = rare_garbage_collection() if owns_process else nullcontext()
         with tuning, undone_in_children(self._release_port):
             try:
-                self._transport.cluster.metadata()  # A wrong address fails at once.
-                self._keep_running(stop)
+                with self._logins.watching(stop) as own_stop:
+                    self._transport.cluster.metadata()  # A wrong address fails at once.
+                    self._keep_running(own_stop)
             except FlowlogError as error:
                 if error.code == NOT_ALLOWED:
                     error.hint = "an administrator can grant all that the app needs"
@@ -181,7 +185,9 @@ class Worker:
                 log.warning("%s: %s; starting again", self._name, error)
             except ClientError as error:
                 is_early = is_transient(error) and clock.monotonic_s() <= give_up_s
-                if not (may_pass(error) if self._has_started else is_early):
+                if error.code == AUTH_FAILED and self._logins.is_needed:
+                    self._logins.note_refusal()
+                elif not (may_pass(error) if self._has_started else is_early):
                     raise
                 log.warning("%s: %s; starting again", self._name, error)
                 stop.wait(RESTART_PAUSE_S)
@@ -334,6 +340,8 @@ class Worker:
 
     def unready_reason(self) -> str | None:
         """Why the worker is not ready; None if it is."""
+        if self._logins.refusal:
+            return "the brokers refuse its login"
         return unready_reason(self._session)
 
     def connect(self) -> Connection:

@@ -639,4 +639,6 @@ def _transactional_producer(
             )
         if time.monotonic() > deadline_s or should_give_up():
             raise CommitRefusedError(f"no response for {transactional_id}: {problem.str()}")
+        with suppress(KafkaException, SystemError):  # The next attempt reports a fatal error.
+            producer.poll(0)  # for its log and its errors
         log.warning("cannot initialize transactions yet: %s", problem.str())
