@@ -21,6 +21,7 @@ from flowlog.errors import ConfigError
 from flowlog.logs import Sparingly
 
 from .errors import AUTH_FAILED, code_of
+from .exiting import guard_exit
 from .properties import COMMON, UNKNOWN
 from .tokens import with_first_token
 
@@ -217,6 +218,8 @@ def new_client(kind: Callable[[dict[str, Any]], Any], config: dict[str, Any]) ->
     """
     from confluent_kafka import KafkaException
 
+    if str(config.get("security.protocol", "plaintext")).lower() != "plaintext":
+        guard_exit()
     if callable(callback := config.get("oauth_cb")):
         first = with_first_token(callback, config.get("sasl.oauthbearer.config"))
         config = {**config, "oauth_cb": first}

@@ -93,9 +93,7 @@ class TransactionAdmin:
 
     def list_transactions(self, filters: Filters) -> list[Listing]:
         """The transactional ids of every coordinator."""
-        return self._cluster.ask_coordinators(
-            STATE_TOPIC, lambda: list(self.list_online(filters))
-        )
+        return self._cluster.ask_coordinators(STATE_TOPIC, lambda: list(self.list_online(filters)))
 
     def list_online(self, filters: Filters) -> Iterator[Listing]:
         """Like `list_transactions`, but without those whose coordinator is offline or moving."""
