@@ -181,6 +181,7 @@ def _secret_files(nodes: Sequence[Address]) -> dict[str, str]:
     from flowlog.security.scram import initial_user_line
 
     authority, password = Authority.create(), secrets.token_urlsafe(24)
+    http_hosts = dict.fromkeys([HTTP_NAME, "localhost", "127.0.0.1", *(one.host for one in nodes)])
     return {
         ".gitignore": "*\n",
         "ca.pem": authority.pem,
@@ -188,7 +189,7 @@ def _secret_files(nodes: Sequence[Address]) -> dict[str, str]:
         "admin.password": password + "\n",
         "initial-users": initial_user_line("admin", password) + "\n",
         "http.token": secrets.token_urlsafe(24) + "\n",
-        "http.pem": authority.issue(HTTP_NAME, [HTTP_NAME, "localhost", "127.0.0.1"]),
+        "http.pem": authority.issue(HTTP_NAME, list(http_hosts), server_only=True),
         **{
             f"node{number}.pem": authority.issue(f"node{number}", [node.host])
             for number, node in enumerate(nodes, 1)

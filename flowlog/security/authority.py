@@ -40,15 +40,21 @@ class Authority:
     def key_pem(self) -> str:
         return _key_pem(self.key)
 
-    def issue(self, name: str, hosts: Sequence[str] = (), *, days: float = 825) -> str:
-        """A new key and its certificate for `CN=name`, as one PEM text: a key store."""
+    def issue(
+        self, name: str, hosts: Sequence[str] = (), *, days: float = 825, server_only: bool = False
+    ) -> str:
+        """A new key and its certificate for `CN=name`, as one PEM text: a key store.
+
+        `server_only`: no server accepts it from a client.
+        """
+        uses = (ExtendedKeyUsageOID.SERVER_AUTH,) if server_only else USES
         key = ec.generate_private_key(ec.SECP256R1())
         signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
         builder = (
             _builder(name, key, days=days, is_authority=False)
             .issuer_name(self.certificate.subject)
             .add_extension(signer, critical=False)
-            .add_extension(x509.ExtendedKeyUsage(USES), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         )
         if hosts:
             names = x509.SubjectAlternativeName(map(_host_name, hosts))

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import shlex
+import ssl
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -39,6 +41,32 @@ def test_secrets_are_private_and_are_not_printed(run, tmp_path):
     assert settings["listeners"] == "CLIENTS://0.0.0.0:9092,NODES://0.0.0.0:9192"
     assert settings["advertised.listeners"] == "CLIENTS://b.example:9092,NODES://b.example:9192"
     refuse_open_listener(settings)
+
+
+def shake_hands(folder, *, server, client, host):
+    """In memory. The server requires a certificate, as the nodes' port does."""
+    up, down, ends = ssl.MemoryBIO(), ssl.MemoryBIO(), []
+    for protocol, name, pipes, options in (
+        (ssl.PROTOCOL_TLS_CLIENT, client, (down, up), {"server_hostname": host}),
+        (ssl.PROTOCOL_TLS_SERVER, server, (up, down), {"server_side": True}),
+    ):
+        context = ssl.SSLContext(protocol)
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(folder / "ca.pem")
+        context.load_cert_chain(folder / f"{name}.pem")
+        ends.append(context.wrap_bio(*pipes, **options))
+    for end in ends * 3:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    assert all(end.getpeercert() for end in ends)
+
+
+def test_the_http_certificate_serves_on_every_node_and_is_no_client(run, tmp_path):
+    assert run("init", "--secure", "--nodes", "a.example,10.0.0.2,[::2]", str(tmp_path))[0] == 0
+    for host in "flowlog-http", "localhost", "127.0.0.1", "a.example", "10.0.0.2", "::2":
+        shake_hands(tmp_path / "secrets", server="http", client="node1", host=host)
+    with pytest.raises(ssl.SSLCertVerificationError, match="purpose"):
+        shake_hands(tmp_path / "secrets", server="node1", client="http", host="a.example")
 
 
 @pytest.mark.parametrize("name", ["flowlog.toml", "secrets"])
