@@ -1,6 +1,7 @@
 """A reset must not send commands again without being told to."""
 
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 
@@ -85,7 +86,9 @@ def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, mo
     def plan(own_topics):
         inventory, start = Inventory("app", positions, {}, (), ()), Position(Anchor.START)
         options = {"topology": None, "state_dir": tmp_path, "own_topics": own_topics}
-        return reset.plan_reset(None, inventory, start, **options).app
+        return reset.plan_reset(
+            SimpleNamespace(refuse_hidden=list), inventory, start, **options
+        ).app
 
     assert plan("reread") == "app"
     for own_topics in None, "skip":
