@@ -161,6 +161,7 @@ def warn_of_repeated_results(cluster: Cluster, topology: Topology, inventory: In
     inputs = set(topology.source_topics())
     outputs = {topic.name for topic in topology.external_topics} - inputs
     outputs -= {table.topic.name for table in topology.global_tables}
+    outputs -= {one.topic.name for one in topology.connectors if one.kind == "source"}
     if not outputs & inventory.partition_counts.keys() or not cluster.settings.reads_from_start:
         return
     topics = (inputs | outputs) & inventory.partition_counts.keys()
