@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Generic, TypeVar
 
-from flowlog.streams.time_units import unit_advice
+from flowlog.streams.time_units import time_text, unit_advice
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -67,6 +67,8 @@ def refuse_timestamp(timestamp_ms: int) -> None:
     Raises:
         ValueError: always.
     """
+    if timestamp_ms < 0:
+        raise ValueError(f"{time_text(timestamp_ms)} is before 1970, where timestamps begin")
     raise ValueError(
         _with_advice(f"{timestamp_ms} is not a timestamp in ms since 1970", timestamp_ms)
     )

@@ -216,18 +216,18 @@ class TopologyTestDriver:
 
         Given a sink of `fl.io`, or its name, those that it would get. The sink itself does not run.
         """
-        topic, reader = self._read_by(topic)
+        topic, sink = self._read_by(topic)
         key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
         return [
             Record(
                 cast(K, None if record.key is None else key_of(record.key)),
-                cast(V, None if record.value is None else value_of(record.value)),
-                record.timestamp,
+                value := cast(V, None if record.value is None else value_of(record.value)),
+                sink.time_of(value, record.timestamp) if sink else record.timestamp,
                 record.headers,
                 record.partition,
                 record.offset,
             )
-            for record in self._read_new(topic.name, reader)
+            for record in self._read_new(topic.name, sink.group if sink else topic.name)
         ]
 
     def read_raw(self, topic: str | Topic[Any, Any]) -> list[Record[bytes | None, bytes | None]]:
@@ -235,17 +235,19 @@ class TopologyTestDriver:
         name = topic if isinstance(topic, str) else topic.name
         return self._read_new(name, name)
 
-    def _read_by(self, given: str | Topic[Any, Any] | Sink) -> tuple[Topic[Any, Any], str]:
-        """The topic, and the name under which the position in it is kept."""
+    def _read_by(
+        self, given: str | Topic[Any, Any] | Sink
+    ) -> tuple[Topic[Any, Any], DeclaredSink | None]:
+        """The topic, and the sink if one is meant."""
         if isinstance(given, Topic):
-            return given, given.name
+            return given, None
         for one in self._app.topology().connectors:
             is_named = given == one.name and one.name not in self._app.topics
             if isinstance(one, DeclaredSink) and (given is one.sink or is_named):
-                return one.topic, one.group
+                return one.topic, one
         if not isinstance(given, str):
             raise ConfigError(f"{given!r} is not a topic or a sink of the app")
-        return self._named(given), given
+        return self._named(given), None
 
     def _read_new(self, name: str, reader: str) -> list[Record[bytes | None, bytes | None]]:
         logs = self._worker.logs(name)

@@ -16,9 +16,11 @@ import flowlog as fl
 from flowlog.cli.topology import as_dot, as_mermaid, as_text
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import group_lag
+from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.runtime.admin import lost_offsets
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
 from flowlog.streams.runtime.connectors.turn import Turn
 from flowlog.streams.runtime.ports import Committed, Polled
@@ -39,6 +41,7 @@ class ListSink:
 
     def __init__(self):
         self.rows, self.offsets, self.is_away = [], {}, False
+        self.times_ms = []
         self.was_refused = threading.Event()
 
     def open(self, run):
@@ -56,6 +59,7 @@ class ListSink:
         if any(getattr(row.value, "cents", 0) < 0 for row in batch.rows):
             raise fl.io.BadRowError("cents must not be negative")
         self.rows += [(row.key, row.value) for row in batch.rows]
+        self.times_ms += [row.timestamp_ms for row in batch.rows]
         self.offsets[batch.partition] = batch.next_offset
 
 
@@ -268,6 +272,41 @@ def test_a_test_reads_what_a_sink_would_get():
         assert t.read(counts) == t.read("archive") == counts.rows == []
         with pytest.raises(ConfigError, match="not a topic or a sink of the app"):
             t.read(ListSink())
+
+
+def test_a_test_reads_the_time_of_ts_for_a_sink():
+    app = fl.App("timed")
+    sales = app.topic("sales", value=Sale, ts="cents").to(direct := ListSink())
+    sales.filter(bool, name="all").to(stepped := ListSink())
+    with app.test() as t:
+        t.send(sales, Sale("a", 5), key="a")
+        assert [row.timestamp for row in t.read(direct) + t.read(stepped)] == [5, 5]
+
+
+def test_a_sink_of_a_topic_gets_the_time_of_ts(broker, tmp_path, caplog):
+    app, sink = fl.App("times", on_error="skip", partitions=1), ListSink()
+    items = [Sale("a", 5), Sale("a", 0), Sale("a", 7)]
+    _source_of(app, items, ts=lambda sale: (sale.cents - 1) * 86_400_000).to(sink)
+    with running(app, broker, tmp_path):
+        wait_until(lambda: len(sink.times_ms) >= 2, what="written")
+    assert sink.times_ms == [4 * 86_400_000, 6 * 86_400_000]
+    assert "1969-12-31T00:00:00Z is before 1970" in caplog.text
+
+
+@pytest.mark.parametrize("filled", ["hooks", "results"])
+def test_what_a_source_wrote_is_not_taken_for_repeated_results(filled, monkeypatch, caplog):
+    app = fl.App("first")
+    app.topic("sales", value=Sale).filter(bool, name="some").to("results")
+    app.source("hooks", fl.io.webhook("/pay", value=Sale))
+    ranges = {Partition(name, 0): SimpleNamespace(start=0, end=1) for name in ("sales", filled)}
+    monkeypatch.setattr(lost_offsets, "partitions_of", lambda _, name: [Partition(name, 0)])
+    monkeypatch.setattr(lost_offsets, "offset_ranges", lambda *_: ranges)
+    monkeypatch.setattr(lost_offsets, "members_of", lambda *_: [])
+    cluster = SimpleNamespace(settings=ClientSettings(bootstrap="127.0.0.1:1"))
+    inventory = SimpleNamespace(partition_counts={"sales": 1, filled: 1})
+
+    lost_offsets.warn_of_repeated_results(cluster, app.topology(), inventory)
+    assert ("has records already" in caplog.text) == (filled == "results")
 
 
 def test_the_topology_shows_connectors():

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from flowlog.streams.on_error import OnError
+from flowlog.streams.records import TIMESTAMP_MAX_MS, refuse_timestamp
 
 from .topics import Topic
 
@@ -68,6 +69,19 @@ class DeclaredSink:
     def group(self) -> str:
         """Its consumer group, which shares out the partitions and shows the lag."""
         return f"{self.app}.{self.name}-sink"
+
+    def time_of(self, value: Any, written_ms: int) -> int:
+        """A record's time: that of its topic's `ts=`, if it has one and the record is no delete.
+
+        Raises:
+            Exception: `ts=` fails, or gives no valid time.
+        """
+        if self.topic.timestamp_of is None or value is None:
+            return written_ms
+        time_ms = self.topic.timestamp_of(value)
+        if not 0 <= time_ms <= TIMESTAMP_MAX_MS:
+            refuse_timestamp(time_ms)
+        return time_ms
 
 
 DeclaredConnector = DeclaredSource | DeclaredSink

@@ -188,22 +188,25 @@ class _SinkFeeder:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
         topic, limit = self._sink.topic, self._sink.info.batch_records
         decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
+        has_ts = topic.timestamp_of is not None
         rows: list[SinkRow] = []
         begin = 0
         for at, message in enumerate(messages):
-            key, value = message.key(), message.value()
+            key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
             try:
                 key = None if key is None else decode_key(key)
                 value = None if value is None else decode(value)
+                if has_ts:
+                    time_ms = self._sink.time_of(value, time_ms)
             except NOT_THE_ROW:
                 raise
-            except Exception as error:  # A serde may raise anything on invalid input.
+            except Exception as error:  # A serde or `ts=` may raise anything on invalid input.
                 self._write_rows(partition, rows, messages[begin:at])
                 self._set_aside(partition, message, error)
                 rows, begin = [], at + 1
                 continue
             headers = message.headers() or ()
-            rows.append(SinkRow(key, value, message.timestamp()[1], message.offset(), headers))
+            rows.append(SinkRow(key, value, time_ms, message.offset(), headers))
             if len(rows) >= limit:
                 self._write_rows(partition, rows, messages[begin : at + 1])
                 rows, begin = [], at + 1
