@@ -30,7 +30,7 @@ from flowlog.streams.serdes.typed_json import type_name
 Kind = Literal[
     "int", "float", "text", "bool", "bytes", "decimal", "date", "time", "datetime", "uuid", "json"
 ]
-"""A datetime is in UTC, and one without a zone is taken as UTC. JSON is text. An enum is its value."""
+"""A datetime is in UTC, and one without a zone is local time. JSON is text. An enum is its value."""
 
 KeyNames = str | Sequence[str] | None
 """A sink's `key=`: the names of the key's columns. `()` leaves out the key of a stream."""
@@ -221,7 +221,13 @@ def _json_writer(name: str, declared: Any) -> Callable[[Any], str]:
 
 
 def _in_utc(value: datetime) -> datetime:
-    return value.astimezone(UTC) if value.tzinfo else value.replace(tzinfo=UTC)
+    """A time without a zone is the worker's local time, as for `ts=`."""
+    try:
+        return value.astimezone(UTC)
+    except (
+        ValueError
+    ):  # Python finds no local offset on the first and the last day of its calendar.
+        return value.replace(tzinfo=value.replace(year=2001).astimezone().tzinfo).astimezone(UTC)
 
 
 def _time_of(timestamp_ms: int) -> datetime:

@@ -1,6 +1,7 @@
 """Columns from types, and tuples from rows."""
 
 import enum
+import time
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -13,6 +14,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.io.columns import layout_of
+from flowlog.streams.records import timestamp_ms_of
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -88,7 +90,7 @@ def test_a_class_gives_a_column_for_each_field(value):
         (bool, True, "bool", True),
         (bytes, b"\0", "bytes", b"\0"),
         (date, NOON.date(), "date", NOON.date()),
-        (datetime, NOON.replace(tzinfo=None), "datetime", NOON),
+        (datetime, NOON.astimezone().replace(tzinfo=None), "datetime", NOON),
         (pydantic.AwareDatetime, NOON.astimezone(timezone(timedelta(hours=2))), "datetime", NOON),
         (UUID, UUID(int=1), "uuid", UUID(int=1)),
         (Colour, Colour.RED, "text", "red"),
@@ -155,3 +157,25 @@ def test_the_results_of_an_aggregation_have_typed_columns():
     table = app.table(app.topic("sales", value=Sale), agg=results, name="totals")
     made = layout(str, table._as_node().value_serde.row_type)
     assert described(made)[1:] == ["n int", "total decimal", "mean float?", "heaviest float?"]
+
+
+@pytest.fixture
+def _in_tokyo():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "JST-9")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("_in_tokyo")
+def test_a_time_without_a_zone_is_the_instant_that_ts_reads():
+    def stored(value):
+        return layout(int, datetime).tuple_of(row(1, value))[1]
+
+    local = datetime(2026, 1, 1, 21)
+    assert stored(local) == NOON
+    assert timestamp_ms_of(local) == timestamp_ms_of(NOON)
+    assert stored(datetime(9999, 12, 31, 21)) == datetime(9999, 12, 31, 12, tzinfo=UTC)
+    with pytest.raises(fl.io.BadRowError):
+        stored(datetime.min)
