@@ -25,7 +25,7 @@ from flowlog.text_values import parse_size
 from . import options
 from .commands import LocalCommand
 from .exits import ExitCode
-from .produce_csv import CsvInput, csv_options, refuse_csv_options
+from .produce_csv import SCHEMA_HINT, CsvInput, csv_options, refuse_csv_options
 from .progress import progress
 from .record_formats import encoding_options, record_encoder
 from .text import plural
@@ -167,7 +167,7 @@ def command(
     _save_address_space()
     cluster = chosen.cluster()
     writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))
-    encode = record_encoder(topic, formats)
+    encode = record_encoder(topic, formats, value_hint=SCHEMA_HINT if table else "")
     check_age = _age_check(cluster, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
     if table is not None:

@@ -26,6 +26,10 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+SCHEMA_HINT: Final = (
+    "a column's type comes from its cells; give the schema's, as in --column id=text"
+)
+
 _KINDS: Final = ("text", "number", "bool", "date", "datetime", "time", "json")
 _OPTIONS: Final[dict[str, dict[str, Any]]] = {
     "key-column": {"metavar": "NAME", "help": "With csv: the column whose text is the key."},
@@ -37,6 +41,7 @@ _OPTIONS: Final[dict[str, dict[str, Any]]] = {
     "separator": {"metavar": "CHAR", "help": "With csv, unless the file shows it; \\t is a tab."},
     "decimal": {"metavar": ".|,", "help": "With csv: the decimal mark, unless a column shows it."},
     "dates": {"metavar": "FORM", "help": "With csv: day-first, month-first, or as in %d/%m/%y."},
+    "tz": {"metavar": "ZONE", "help": "With csv: the zone of times without one: Europe/Berlin."},
     "header-line": {
         "type": click.IntRange(min=1),
         "metavar": "N",
@@ -82,6 +87,7 @@ class CsvInput:
         from flowlog.io.csv_columns import find_kinds, row_encoder, untyped_columns
         from flowlog.io.csv_table import CsvOptions, CsvTable
         from flowlog.io.files_formats import content_blocks
+        from flowlog.streams.windows.calendar import time_zone
 
         from .record_text import unescape
 
@@ -95,6 +101,7 @@ class CsvInput:
             encoding=encoding,
             decimal=given["decimal"],
             dates=given["dates"],
+            tz=None if given["tz"] is None else time_zone(given["tz"]),
             header_line=given["header_line"],
             max_line_bytes=max_bytes,
             as_flags=True,

@@ -99,7 +99,9 @@ class RecordDecoder:
             ) from None
 
 
-def record_encoder(topic: str, given: dict[str, Any]) -> Callable[[OutgoingRecord], OutgoingRecord]:
+def record_encoder(
+    topic: str, given: dict[str, Any], *, value_hint: str = ""
+) -> Callable[[OutgoingRecord], OutgoingRecord]:
     """A function that encodes the JSON in a record's key and value, as `encoding_options` say.
 
     Raises:
@@ -109,12 +111,14 @@ def record_encoder(topic: str, given: dict[str, Any]) -> Callable[[OutgoingRecor
     if key is None and value is None:
         return lambda record: record
     return lambda record: replace(
-        record, key=_encoded("key", record.key, key), value=_encoded("value", record.value, value)
+        record,
+        key=_encoded("key", record.key, key),
+        value=_encoded("value", record.value, value, value_hint),
     )
 
 
 def _encoded(
-    part: str, data: bytes | None, encode: Callable[[bytes], bytes] | None
+    part: str, data: bytes | None, encode: Callable[[bytes], bytes] | None, hint: str = ""
 ) -> bytes | None:
     try:
         return data if data is None or encode is None else encode(data)
@@ -122,7 +126,7 @@ def _encoded(
         raise FlowlogError(
             f"the {part} cannot be encoded: {error}",
             code="INVALID_RECORD",
-            hint=f"each {part} is JSON, as consume shows it; a string has quotes",
+            hint=hint or f"each {part} is JSON, as consume shows it; a string has quotes",
         ) from None
 
 

@@ -122,8 +122,10 @@ def find_kinds(
             (kinds[at],) = found
         elif found and (usual := found.most_common(1)[0][0]) not in ("text", "identifier"):
             row = next(row for kind, row in firsts[at].items() if kind != usual)
+            option = table.options.spelled("column", f"{table.names[at] or '*'}={usual}")
             warn(
-                f"line {row.line}: {_shown(table, at, row.cells[at])} is no {usual}, so the column is text"
+                f"line {row.line}: {_shown(table, at, row.cells[at])} is no {usual}, so the column"
+                f" is text; with {option}, such a row is a bad row"
             )
     return kinds
 
@@ -165,7 +167,7 @@ class _CellReader:
             "number": lambda text: msgspec.Raw(self._number(text)),
             "bool": cells.boolean_of,
             "date": lru_cache(1024)(self._date),
-            "datetime": self._datetime,
+            "datetime": self._datetime if self._table.options.tz is None else self._zoned,
             "time": cells.time_of,
             "uuid": str.strip,
             "json": _json,
@@ -210,6 +212,16 @@ class _CellReader:
             shown = self._shown_conventions(cells.date_readings)
             order = self._only(shown, "dates", {one: at.date() for one, at in readings.items()})
         return self._reading(readings, order, "a date", "dates")
+
+    def _zoned(self, text: str) -> datetime:
+        moment, zone = self._datetime(text), self._table.options.tz
+        if moment.tzinfo is not None:
+            return moment
+        first, second = (moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+        if first.utcoffset() != second.utcoffset():
+            problem = "occurs twice" if first.timestamp() < second.timestamp() else "does not occur"
+            raise ValueError(f"{problem} in {zone}, as the clocks change; add its UTC offset")
+        return first
 
     def _date(self, text: str) -> date:
         moment = self._datetime(text)

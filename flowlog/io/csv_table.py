@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.text_files import LINE_MAX_BYTES, check_encoding, lines_with_ends
@@ -34,6 +35,7 @@ class CsvError(FlowlogError):
 class CsvOptions:
     """What the user says of a file. None is found out from the file.
 
+    tz: the time zone of times without one. If None, they stay without.
     as_flags: errors spell an option as on the command line.
     """
 
@@ -41,6 +43,7 @@ class CsvOptions:
     encoding: str | None = None
     decimal: str | None = None
     dates: str | None = None
+    tz: ZoneInfo | None = None
     header_line: int | None = None
     max_line_bytes: int = LINE_MAX_BYTES
     as_flags: bool = False
@@ -174,7 +177,9 @@ class CsvTable:
             return separator, header
         separator = self._likely_separator(parsed)
         rows = parsed[separator]
-        return separator, rows[0] if line or names else self._likely_header(rows)
+        header = rows[0] if line or names else self._likely_header(rows)
+        self._refuse_other_reading(parsed, separator, header)
+        return separator, header
 
     def _likely_separator(self, parsed: dict[str, list[CsvRow]]) -> str:
         """The one that gives most rows the same number of cells."""
@@ -184,11 +189,25 @@ class CsvTable:
             scores[separator] = (count, width) if width > 1 else (0, int(separator == ","))
         best = [one for one, score in scores.items() if score == max(scores.values())]
         if len(best) > 1:
-            raise CsvError(
-                f"the separator of {self.name} may be {' or '.join(map(repr, best))}",
-                hint=f"give {self.options.spelled('separator', *best)}",
-            )
+            raise self._unclear_separator(best)
         return best[0]
+
+    def _refuse_other_reading(
+        self, parsed: dict[str, list[CsvRow]], separator: str, header: CsvRow
+    ) -> None:
+        """Raises CsvError if another separator splits the header or a title further, and a row too."""
+        counts = {row.line: _filled(row.cells) for row in parsed[separator]}
+        for other, rows in parsed.items():
+            split = [row for row in rows if _filled(row.cells) > 1]
+            for row in split[:-1]:
+                if row.line <= header.line and _filled(row.cells) > counts.get(row.line, 0):
+                    raise self._unclear_separator([separator, other], f" in line {row.line}")
+
+    def _unclear_separator(self, separators: list[str], place: str = "") -> CsvError:
+        return CsvError(
+            f"the separator of {self.name}{place} may be {' or '.join(map(repr, separators))}",
+            hint=f"give {self.options.spelled('separator', *separators)}",
+        )
 
     def _likely_header(self, rows: list[CsvRow]) -> CsvRow:
         """The first row that is as full as the data. A column of row numbers may have no name."""

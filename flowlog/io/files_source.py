@@ -16,10 +16,12 @@ from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, Sour
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_types, is_dict, json_serde, type_name
+from flowlog.streams.windows.calendar import time_zone
 from flowlog.text_values import parse_duration
 
 from .columns import fields_of
 from .csv_table import CsvOptions
+from .decimals import finite_decoder
 from .files_formats import SUFFIXES, Format, RowReader, format_of
 from .files_pattern import FilePattern
 from .files_reading import FolderReader, Reading
@@ -39,6 +41,7 @@ class FileOptions(TypedDict, total=False):
     separator: str | None
     decimal: Literal[".", ","] | None
     dates: str | None
+    tz: str | None
     header_line: int | None
 
 
@@ -85,7 +88,7 @@ def files(
             names. `settle` is how long a file must be unchanged before it is read ("2s").
             `on_change="read_again"` reads a rewritten file from its start, instead of stopping.
             `encoding`, and for CSV `separator`, `decimal`, `dates` and `header_line`, say what a file
-            does not show.
+            does not show. `tz`, such as "Europe/Berlin", is the zone of CSV times without one.
 
     Raises:
         ConfigError: the arguments do not fit each other.
@@ -101,7 +104,7 @@ def files(
 class _FileSource:
     def __init__(self, pattern: FilePattern, value: Any, key: Any, options: FileOptions) -> None:
         value_type = value.type if isinstance(value, Serde) else value
-        decode = json_serde(value_type).decode
+        decode = finite_decoder(json_serde(value_type))
         key_type, key_of = _key_reader(key, value_type)
         form, on_change = options.get("format"), options.get("on_change", "stop")
         if form not in (None, *SUFFIXES.values()):
@@ -118,6 +121,7 @@ class _FileSource:
             encoding=options.get("encoding"),
             decimal=options.get("decimal"),
             dates=options.get("dates"),
+            tz=None if (tz := options.get("tz")) is None else time_zone(tz),
             header_line=options.get("header_line"),
         )
 

@@ -23,6 +23,8 @@ from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, 
 from flowlog.streams.records import Rec, rec
 from flowlog.streams.runtime.connectors.bad_rows import NOT_THE_ROW
 
+from .decimals import finite_decoder
+
 if TYPE_CHECKING:
     from .mqtt_source import Mqtt
 
@@ -51,6 +53,7 @@ class Session:
     def __init__(self, source: Mqtt, run: SourceRun) -> None:
         self._source = source
         self._run = run
+        self._decode = finite_decoder(run.serde)
         self._client_id = source.client_id or f"flowlog-{run.app}-{run.name}"
         self._filters = [_SHARED.sub("", one) for one in source.filters]
         self._messages: list[paho.MQTTMessage] = []
@@ -159,7 +162,7 @@ class Session:
         if not payload and serde.type not in (str, bytes):  # MQTT's way to clear a topic
             return rec(None, key=topic)
         try:
-            return rec(serde.decode(payload), key=topic)
+            return rec(self._decode(payload), key=topic)
         except NOT_THE_ROW:
             raise
         except Exception as error:  # A serde may raise anything on invalid input.

@@ -16,6 +16,7 @@ from flowlog.streams.serdes.typed_json import json_serde
 from flowlog.text_files import check_encoding
 from flowlog.text_values import parse_size
 
+from .decimals import finite_decoder
 from .files_pattern import FilePattern
 from .tail_reading import Follower, Following
 
@@ -91,7 +92,7 @@ def _record_maker(value: Any, encoding: str) -> Callable[[str, bytes, bool], Any
     if "\n".encode(encoding) != b"\n":
         raise ConfigError(f"fl.io.tail cannot follow {encoding}, whose line end is not one byte")
     value_type = value.type if isinstance(value, Serde) else value
-    decode = None if value_type in (str, bytes) else json_serde(value_type).decode
+    decode = None if value_type in (str, bytes) else finite_decoder(json_serde(value_type))
 
     def record_of(log: str, line: bytes, is_cut: bool) -> Rec[str, Any] | None:
         headers = _CONTINUED if is_cut else None

@@ -19,6 +19,8 @@ from flowlog.streams.records import Rec, rec
 from flowlog.streams.runtime.connectors.bad_rows import NOT_THE_ROW
 from flowlog.streams.serdes.serde import Serde
 
+from .decimals import finite_decoder
+
 if TYPE_CHECKING:
     from .webhook_source import Webhook
 
@@ -52,6 +54,7 @@ class Inbox:
     def __init__(self, hook: Webhook, serde: Serde[Any]) -> None:
         self._hook = hook
         self._serde = serde
+        self._decode = finite_decoder(serde)
         self._changed = threading.Condition()
         self._waiting: list[Waiting] = []
         self._waiting_bytes = 0
@@ -134,7 +137,7 @@ class Inbox:
     def _record_of(self, body: bytes) -> Rec[Any, Any]:
         """Whatever the topic would not take is the sender's error: no request may stop the worker."""
         try:
-            value, key = self._serde.decode(body), ""
+            value, key = self._decode(body), ""
             if value is None:
                 raise ValueError("it is null")
             if self._hook.key is not None and not isinstance(key := self._hook.key(value), str):

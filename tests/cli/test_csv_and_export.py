@@ -39,6 +39,7 @@ def test_csv_columns_get_the_type_that_fits_all_their_cells(ask, attempt, topic,
     assert code == 0
     assert "the header is line 3" in err
     assert "line 6: 'big' in column 'Size' is no number" in err
+    assert "--column 'Size=number'" in err
     assert ask("consume", topic, "-e", "-f", "%k %v").splitlines() == [
         '12345 {"Zip":"12345","Id":"1","Phone":"+4930123","Price":1234,"Day":"2026-02-01","Paid":true,"Size":"1","Code":"5"}',
         '01234 {"Zip":"01234","Id":"12345678901234567890","Phone":"+4930124","Price":0.10,"Day":"2026-02-25","Paid":false,"Size":"2","Code":"6"}',
@@ -50,6 +51,7 @@ def test_a_csv_file_with_a_problem_writes_nothing_and_names_the_option(ask, atte
     for text, line, option in [
         ("a,b\nx,2026-01-01\ny,01/02/2026\n", "line 3", "--dates 'day-first'"),
         ("a;b\nx;1\ny;1,234\n", "line 3", "--decimal '.' or --decimal ','"),
+        ("K;B;N\nA;1,5;x\nB;2,5\nC;3,5;y;z\n", "line 1", "--separator ',' or --separator ';'"),
         (b"a,b\nx,1\nK\xf6ln,2\n", "line 3", "--encoding"),
         ("a,b\nx,1\ny\nz,3\n", "line 3", "--skip-bad-rows"),
     ]:
@@ -58,6 +60,13 @@ def test_a_csv_file_with_a_problem_writes_nothing_and_names_the_option(ask, atte
     ask("produce", topic, "--format", "csv", "--skip-bad-rows", stdin=text)
     assert ask("consume", topic, "-e") == '{"a":"x","b":1}\n{"a":"z","b":3}\n'
     assert attempt("produce", topic, "--decimal", ",")[0] == 2
+
+
+def test_tz_gives_times_their_zone(ask, attempt, topic):
+    options = "produce", topic, "--format", "csv", "--tz"
+    ask(*options, "Asia/Tokyo", stdin="at\n2026-03-25 15:00\n")
+    assert ask("consume", topic, "-e") == '{"at":"2026-03-25T15:00:00+09:00"}\n'
+    assert "'Tokio' is not known" in attempt(*options, "Tokio", stdin="a\nx\n")[2]
 
 
 @pytest.fixture
@@ -121,7 +130,7 @@ def test_json_lines_keep_their_digits_and_parquet_has_exact_types(ask, mixed, tm
     assert table["n"].to_pylist() == [1, -2, None, None, None]
 
 
-def test_csv_goes_to_avro_and_back(ask, topic, tmp_path):
+def test_csv_goes_to_avro_and_back(ask, attempt, topic, tmp_path):
     fields = [{"name": "id", "type": "string"}, {"name": "price", "type": "double"}]
     schema = tmp_path / "sale.avsc"
     schema.write_text(json.dumps({"type": "record", "name": "Sale", "fields": fields}))
@@ -129,6 +138,10 @@ def test_csv_goes_to_avro_and_back(ask, topic, tmp_path):
         options = "--format", "csv", "--registry", registry.url
         ask("produce", topic, *options, "--value-schema", str(schema), stdin="id;price\n007;1,5\n")
         assert ask("export", topic, *options, "--values-only") == "id,price\r\n007,1.5\r\n"
+        code, _, err = attempt(
+            "produce", topic, *options, "--value-schema", str(schema), stdin="id;price\n7;1,5\n"
+        )
+        assert (code, "--column" in err) == (1, True), err
 
 
 def test_an_export_leaves_out_aborted_records(ask, topic, flowlog_broker):

@@ -99,6 +99,16 @@ def test_the_same_table_is_read_however_it_was_saved(read, data):
         (date, ["1/2/26", "20260304"], {"dates": "%d/%m/%y"}, [date(2026, 2, 1), date(2026, 3, 4)]),
         (datetime, ["3/25/2026 12:05 AM"], {}, [datetime(2026, 3, 25, 0, 5)]),
         (datetime, ["2026-03-25 15:00:00+01"], {}, [datetime(2026, 3, 25, 14, tzinfo=UTC)]),
+        (
+            datetime,
+            ["25.03.2026 15:00", "25.07.2026 15:00", "2026-03-25T15:00Z"],
+            {"tz": "Europe/Berlin"},
+            [
+                datetime(2026, month, 25, at, tzinfo=UTC)
+                for month, at in [(3, 14), (7, 13), (3, 15)]
+            ],
+        ),
+        (date, ["25.03.2026"], {"tz": "Asia/Tokyo"}, [date(2026, 3, 25)]),
         (time, ["2:30 pm"], {}, [time(14, 30)]),
         (list[int], ["[1, 2]"], {}, [[1, 2]]),
     ],
@@ -137,6 +147,8 @@ def test_a_cell_with_two_meanings_stops_the_source(cells, kind, texts, message, 
         (float, "10²", {}, "not a number"),
         (float, "1,5", {"decimal": "."}, "not a number with decimal='.'"),
         (float, "", {}, "null"),
+        (datetime, "2026-10-25 02:30", {"tz": "Europe/Berlin"}, "occurs twice in Europe/Berlin"),
+        (datetime, "2026-03-29 02:30", {"tz": "Europe/Berlin"}, "does not occur in Europe/Berlin"),
         (date, "46106", {}, "not a date"),
         (date, "31/02/2026", {}, "not a date"),
         (date, "2026-03-25 10:00", {}, "has a time of day"),
@@ -208,6 +220,11 @@ def test_columns_gives_a_field_another_column_or_none(read):
         ("1,2\n3,4\n", "should name the columns"),
         ("a,,c\nx,y,z\n", "does not name all columns"),
         ("a;b,c\nx;y,z\n", "separator of t may be"),
+        ("Kunde;Betrag;Note\nA;1,5;x\nB;2,5\nC;3,5;y;z\n", "may be ',' or ';'"),
+        ("Kunde;Betrag, netto;Note\nA;1,5;x\nB;2,5\nC;3,5;y;z\n", "may be ',' or ';'"),
+        ("a|b\nx|y\nu\nv\nw\n", r"may be ',' or '\|'"),
+        ("Sales, 2026\na;b\nx;y\nu;v\n", ["a", "b"]),
+        ("a;b, net;c\nx;1,5;y\nu;2;v\n", ["a", "b, net", "c"]),
     ],
 )
 def test_without_a_class_the_header_is_found_by_the_shape_of_the_rows(text, names):

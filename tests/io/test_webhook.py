@@ -4,9 +4,9 @@ import base64
 import hmac
 import json
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from decimal import Decimal
 from http.client import HTTPConnection, HTTPException
 
 import httpx
@@ -86,6 +86,13 @@ def test_a_sender_who_knows_the_secret_is_accepted(signature, headers):
     assert (response.status_code, record.key, record.value) == (204, "k1", Numbered(1))
 
 
+def test_a_decimal_that_is_no_number_gets_400():
+    inbox = webhook_requests.Inbox(fl.io.webhook("/h", value=Decimal), serde_for(Decimal))
+    response, records = post(inbox, b'"NaN"')
+    assert (response.status_code, records) == (400, [])
+    assert "NaN is not a finite number" in response.json()["error"]
+
+
 def test_a_record_that_is_taken_but_not_committed_gets_503():
     inbox = inbox_of()
     with ThreadPoolExecutor() as pool:
@@ -158,25 +165,30 @@ def test_only_a_webhook_with_a_secret_goes_without_the_token_of_the_port(tmp_pat
     ],
 )
 def test_kills_lose_nothing_that_was_answered_with_204(records, kills):
-    urls = []
+    urls, stop = [], threading.Event()
 
     def send(numbers):
         """As a sender does that tries again."""
         left = list(numbers)
-        while left:
+        while left and not stop.is_set():
             link = HTTPConnection(urls[-1].removeprefix("http://"), timeout=5)
             with suppress(OSError, HTTPException), closing(link):
-                while left:
+                while left and not stop.is_set():
                     link.request("POST", "/h", json.dumps({"number": left[-1]}).encode())
                     response = link.getresponse()
                     response.read()
                     if response.status == 204:
                         left.pop()
-            time.sleep(0.02)
+            stop.wait(0.02)
 
     def feed(numbers):
         with ThreadPoolExecutor(32) as pool:
             list(pool.map(send, (numbers[at::32] for at in range(32))))
 
     source = fl.io.webhook("/h", value=Numbered)
-    fl.testing.check_source(source, feed=feed, on_http=urls.append, records=records, kills=kills)
+    try:
+        fl.testing.check_source(
+            source, feed=feed, on_http=urls.append, records=records, kills=kills
+        )
+    finally:
+        stop.set()

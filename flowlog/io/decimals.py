@@ -1,0 +1,42 @@
+"""Keeps NaN and the infinities from outside out of Decimal fields: one would spoil every sum."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import models_in, types_in
+
+_SUSPECT: Final = re.compile(rb"n_*a_*n|i_*n_*f|\\u00[4-7]", re.IGNORECASE)
+"""Decimal ignores case and underscores, and JSON may escape a letter."""
+
+
+def finite_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
+    """Like `serde.decode`, but it raises ValueError for such a Decimal. pydantic does so itself."""
+    if Decimal not in types_in(serde.type) or models_in(serde.type):
+        return serde.decode
+
+    def decode(data: bytes) -> Any:
+        value = serde.decode(data)
+        if _SUSPECT.search(data):
+            plain = msgspec.to_builtins(value, builtin_types=[Decimal], enc_hook=lambda _: None)
+            _check(plain, "$")
+        return value
+
+    return decode
+
+
+def _check(plain: Any, path: str) -> None:
+    if isinstance(plain, Decimal) and not plain.is_finite():
+        raise ValueError(f"{plain} is not a finite number - at `{path}`")
+    if isinstance(plain, dict):
+        for name, one in plain.items():
+            _check(one, f"{path}.{name}")
+    elif isinstance(plain, list | tuple):
+        for at, one in enumerate(plain):
+            _check(one, f"{path}[{at}]")
