@@ -168,8 +168,12 @@ def test_an_existing_table_keeps_its_types_and_its_other_columns(lake):
 def test_columns_that_do_not_fit_are_named(lake):
     lake.create(("count", types.DoubleType(), False), ("shop", types.StringType(), True))
     text = "'count' is double there, but int here; it has no column 'price'.*requires.*'shop'"
-    with pytest.raises(fl.io.ConnectorError, match=text), lake.sink(key=()).open(run_of(Sale)):
+    with (
+        pytest.raises(fl.io.ConnectorError, match=text) as raised,
+        lake.sink(key=()).open(run_of(Sale)),
+    ):
         pass
+    assert raised.value.hint.startswith("if a field was renamed")
 
 
 def test_no_secret_is_in_a_message(lake):

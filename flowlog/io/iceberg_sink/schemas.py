@@ -57,9 +57,11 @@ def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: i
             fields.append(pa.field(column.name, held, not found.required and at >= key_count))
     problems += [f"it requires the column {one.name!r}" for one in rest.values() if one.required]
     if problems:
+        lacks_one = len(stored.fields) - len(rest) < len(columns)
+        rename = "if a field was renamed, rename its column too; otherwise " if lacks_one else ""
         raise ConnectorError(
             f"table {name} does not fit the rows: {'; '.join(problems)}",
-            hint="change the table's schema, or write to another table",
+            hint=f"{rename}change the table's schema, or write to another table",
         )
     return pa.schema(fields)
 

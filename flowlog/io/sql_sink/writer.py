@@ -202,7 +202,8 @@ def _converters(
         if column.name not in types:
             raise ConnectorError(
                 f"{table} has no column {column.name!r}",
-                hint=f"add it with the type {needed}"
+                hint="if the field was renamed, rename the column too;"
+                f" otherwise add it with the type {needed}"
                 + (", or name the key's column with key=" if column.is_key else ""),
             )
         try:

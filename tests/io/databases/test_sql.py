@@ -187,8 +187,9 @@ def test_sqlite_does_not_turn_nan_into_null(lite):
 )
 def test_a_table_that_does_not_fit_is_refused(db, columns, value_type, problem):
     db.sql(f"CREATE TABLE t ({columns})")
-    with pytest.raises(fl.io.ConnectorError, match=problem), opened(db, value_type):
+    with pytest.raises(fl.io.ConnectorError, match=problem) as raised, opened(db, value_type):
         pass
+    assert "no column" not in problem or raised.value.hint.startswith("if the field was renamed")
 
 
 @pytest.mark.parametrize(
