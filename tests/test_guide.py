@@ -9,6 +9,7 @@ import shlex
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 from types import FunctionType, ModuleType
 
@@ -81,7 +82,7 @@ def commands(page: Path) -> Iterator[tuple[int, list[str]]]:
             while words:
                 end = words.index("|") if "|" in words else len(words)
                 if words[0] == "flowlog":
-                    yield number, words[1:end]
+                    yield number, list(takewhile(lambda word: word != ">", words[1:end]))
                 words = words[end + 1 :]
 
 

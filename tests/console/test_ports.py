@@ -26,7 +26,7 @@ def client(url):
 @pytest.mark.parametrize(("mode", "status"), [("", 200), ("off", 404)])
 def test_a_worker_serves_the_console_unless_it_is_off(monkeypatch, mode, status):
     monkeypatch.setenv(MODE_VARIABLE, mode)
-    worker = Mock(is_stuck=lambda: False)
+    worker = Mock(is_stuck=lambda: False, connectors=Mock(endpoints=()))
     server = HttpServer(worker, Mock(), "127.0.0.1:0", ClientSettings(f"127.0.0.1:{free_port()}"))
     try:
         with client(f"http://{server.start()}") as http:

@@ -54,6 +54,7 @@ class Leader:
         self.throttle = SimpleNamespace(applies_to=lambda *_: False, record=lambda _: None)
         cluster = SimpleNamespace(leader_throttle=self.throttle)
         services = SimpleNamespace(
+            authorizer=None,
             cluster=cluster,
             clock=self.clock,
             partitions=self.partitions,

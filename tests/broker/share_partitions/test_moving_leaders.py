@@ -64,8 +64,10 @@ class World:
         self.shares = SharePartitions(partitions, self.persister, ManualClock())
         led = SimpleNamespace(leader=OTHER_BROKER, leader_epoch=OTHER_EPOCH)
         services = SimpleNamespace(
+            authorizer=None,
             shares=self.shares,
             metadata=SimpleNamespace(
+                quotas={},
                 features={SHARE_VERSION: 1},
                 topics_by_id={TOPIC_ID: SimpleNamespace(partitions=(led,))},
             ),

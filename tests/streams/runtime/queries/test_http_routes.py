@@ -32,6 +32,7 @@ def serving():
         box.tables.answer = None
         worker = SimpleNamespace(
             topology=box.topology,
+            connectors=SimpleNamespace(endpoints=()),
             running=box.running,
             now_ms=box.now_ms,
             partition_count=box.partition_count,
