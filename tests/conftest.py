@@ -9,6 +9,7 @@ which wants to know of a failure and not what causes it.
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import signal
 import sys
@@ -60,3 +61,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if hasattr(config, "workerinput"):
         long_ones = Path(__file__).parent / "e2e"
         items.sort(key=lambda item: long_ones not in item.path.parents)
+
+
+@pytest.fixture(autouse=True)
+def _keep_log_level():
+    """A command that runs in this process sets the level, and later tests would see its lines."""
+    level = logging.root.level
+    yield
+    logging.root.setLevel(level)

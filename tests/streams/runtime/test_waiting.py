@@ -12,6 +12,7 @@ from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime import intake, step_runner
 from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.task_loop import POLL_RECORDS
 from flowlog.streams.runtime.versions.log import Versions
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
@@ -207,7 +208,7 @@ def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(start, coun
     run = start(rekeying(), FIRST, SECOND)
     run.step({FIRST: 1})
     run.input._reader._turn = 0  # The next poll is full before it comes to the first partition.
-    run.step({FIRST: count, SECOND: 1_000}, after_s=2)
+    run.step({FIRST: count, SECOND: POLL_RECORDS}, after_s=2)
     assert run.marks()[-1] == state
 
 
