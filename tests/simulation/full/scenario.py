@@ -59,7 +59,7 @@ class Scenario:
         """The processes that may exit with an error."""
         self._invariants = Invariants()
         self._workload = Workload(self._node_ids)
-        self._clients = Process(world, "client")
+        self._clients = Process(world, "127.0.0.9")  # Brokers pass on a client's IP address.
 
     def run(self) -> None:
         self._wait(lambda: all(broker.is_ready for broker in self._brokers), "start")
