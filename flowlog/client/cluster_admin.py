@@ -14,11 +14,12 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.wire import messages
 
+from .connection import API_VERSIONS, Range
 from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
 from .permissions import Permission
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
-from .wire_client import API_VERSIONS, PICK_S, Range, WireClient, check
+from .wire_client import PICK_S, WireClient, check
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -47,6 +47,11 @@ def write_request(api_key: int, version: int, request: Any) -> bytes:
     return write_message(api_key_map[api_key], version, "request", request)
 
 
+def append_request(out: bytearray, api_key: int, version: int, request: Any) -> None:
+    """Like `write_request`, at the end of `out`: its records are copied only once."""
+    _append(out, api_key_map[api_key], version, "request", request)
+
+
 def write_response(api_key: int, version: int, response: Any) -> bytes:
     """Write a response's body with the fields that the version has."""
     return write_message(api_key_map[api_key], version, "response", response)
@@ -88,12 +93,16 @@ def write_message(name: str, version: int, direction: Direction, message: Any) -
     A failure here is a bug in flowlog. The exception propagates, with a note naming the message.
     """
     out = bytearray()
+    _append(out, name, version, direction, message)
+    return bytes(out)
+
+
+def _append(out: bytearray, name: str, version: int, direction: Direction, message: Any) -> None:
     try:
         _writer(name, version, direction)(out, message)
     except Exception as error:
         error.add_note(f"while writing a {name} {direction} v{version}")
         raise
-    return bytes(out)
 
 
 @cache

@@ -12,9 +12,10 @@ from typing import Final
 
 from flowlog.cli.text import plural
 from flowlog.client.cluster import Cluster
+from flowlog.client.connection import API_VERSIONS
 from flowlog.client.errors import AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED, ClientError
 from flowlog.client.settings import Address, ClientSettings
-from flowlog.client.wire_client import API_VERSIONS, WireClient
+from flowlog.client.wire_client import WireClient
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.ports import is_loopback
 from flowlog.wire import messages

@@ -1,0 +1,119 @@
+"""The blocking part of a link: connecting, the TLS handshake and the login, each in a thread."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from flowlog.client.connection import (
+    CLIENT_ID,
+    RESPONSE_BYTES_MAX,
+    Connection,
+    connection_error,
+    may_be_mismatch,
+)
+from flowlog.client.mismatch import find_mismatch
+from flowlog.client.settings import FETCH_TIMEOUT_MS, Address, ClientSettings
+from flowlog.security.sasl import client_login
+from flowlog.security.tls import client_tls
+from flowlog.wire import messages
+
+METADATA: Final = 3
+METADATA_VERSIONS: Final = (4, 12)
+
+
+class Dialer:
+    """What all links of a client share: the user's settings for connections."""
+
+    def __init__(self, settings: ClientSettings, *, timeout_s: float | None = None) -> None:
+        """Raises `ConfigError` if the settings for TLS or the login cannot be used."""
+        self.settings = settings
+        self.login = client_login(settings.properties)
+        self._tls = client_tls(settings.properties)
+        self._client_id = str(settings.properties.get("client.id", CLIENT_ID))
+        self._known: set[Address] = set()
+        """Those that have accepted our security protocol."""
+        timeout_ms = FETCH_TIMEOUT_MS if timeout_s is None else round(1000 * timeout_s)
+        timeout_ms = settings.number("socket.timeout.ms", timeout_ms)
+        self.timeout_s = timeout_ms / 1000
+        self._connect_s = settings.number("socket.connection.setup.timeout.ms", timeout_ms) / 1000
+        self.backoff_s = settings.number("reconnect.backoff.ms", 50) / 1000
+        self.backoff_max_s = max(
+            self.backoff_s, settings.number("reconnect.backoff.max.ms", 1000) / 1000
+        )
+        self.response_bytes_max = settings.number(
+            "receive.message.max.bytes",
+            max(RESPONSE_BYTES_MAX, settings.number("fetch.max.bytes", 0) + 2**20),
+        )
+
+    def open(self, address: Address, connection: Connection | None) -> Connection:
+        """Connect, unless a connection is given, and log in. It blocks. Raises `ClientError`."""
+        try:
+            connection = connection or Connection(
+                address,
+                self._tls.current() if self._tls else None,
+                connect_s=self._connect_s,
+                timeout_s=self.timeout_s,
+                client_id=self._client_id,
+            )
+            connection.socket.settimeout(self.timeout_s)
+            if self.login is not None:
+                connection.log_in_if_due(self.login)
+            elif address not in self._known:  # A listener that wants a login hangs up only now.
+                version = connection.version(METADATA, METADATA_VERSIONS)
+                connection.call(METADATA, version, messages.metadata.MetadataRequest(topics=[]))
+        except Exception as error:
+            if connection is not None:
+                connection.close()
+            if not isinstance(error, OSError | EOFError):
+                raise
+            is_suspect = address not in self._known and may_be_mismatch(error)
+            mismatch = find_mismatch(self.settings, address) if is_suspect else None
+            was_open = connection is not None
+            raise mismatch or connection_error(error, address, was_open=was_open) from None
+        self._known.add(address)
+        return connection
+
+
+class Dial:
+    """One call of `Dialer.open`, in a thread of its own."""
+
+    def __init__(
+        self,
+        dialer: Dialer,
+        address: Address,
+        connection: Connection | None,
+        on_done: Callable[[], None],
+    ) -> None:
+        self.outcome: Connection | Exception | None = None
+        """None until the thread has finished."""
+        self._lock = threading.Lock()
+        self._is_abandoned = False
+        arguments = dialer, address, connection, on_done
+        threading.Thread(target=self._run, args=arguments, name="flowlog-dial", daemon=True).start()
+
+    def abandon(self) -> None:
+        """Close the connection, now or when it is there."""
+        with self._lock:
+            self._is_abandoned = True
+            if isinstance(self.outcome, Connection):
+                self.outcome.close()
+
+    def _run(
+        self,
+        dialer: Dialer,
+        address: Address,
+        connection: Connection | None,
+        on_done: Callable[[], None],
+    ) -> None:
+        outcome: Connection | Exception
+        try:
+            outcome = dialer.open(address, connection)
+        except Exception as error:  # The link's thread raises it.
+            outcome = error
+        with self._lock:
+            self.outcome = outcome
+        if self._is_abandoned:
+            self.abandon()
+        on_done()

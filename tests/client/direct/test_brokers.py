@@ -1,0 +1,203 @@
+"""Links, metadata and coordinators, against servers that misbehave on demand."""
+
+from __future__ import annotations
+
+import random
+import struct
+import threading
+import time
+from math import inf
+from uuid import uuid4
+
+import pytest
+from kio.schema.errors import ErrorCode
+
+from flowlog.client.direct.brokers import GROUP, TRANSACTION
+from flowlog.client.direct.metadata import DOUBT_S, Leader, Metadata
+from flowlog.client.direct.settings import unsupported
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.settings import ClientSettings
+from flowlog.wire import messages
+from tests.client.direct.scripted import (
+    API_VERSIONS,
+    FETCH,
+    FIND_COORDINATOR,
+    HANG_UP,
+    METADATA,
+    PRODUCE,
+    SILENCE,
+    pump_until,
+    topic_row,
+)
+
+ID = uuid4()
+Found = messages.find_coordinator.FindCoordinatorResponse
+
+
+def known(connect, server, properties=None):
+    brokers = connect(server.settings(properties))
+    brokers.wait_for_topics([], 60)
+    return brokers
+
+
+def fetch(brokers, **options):
+    return brokers.send(1, FETCH, (4, 12), messages.fetch.FetchRequest(), **options)
+
+
+@pytest.mark.parametrize(("piece_bytes", "size_max"), [(1, 40), (3, 40), (2**30, 6_000_000)])
+def test_pipelined_frames_of_any_size_arrive_whole_and_in_order(
+    server, connect, piece_bytes, size_max
+):
+    draw, stored = random.Random(1), []
+    payloads = [draw.randbytes(size_max >> draw.randrange(20)) for _ in range(30)]
+    payloads.append(draw.randbytes(size_max))
+
+    def store(request):
+        stored.append(request.topic_data[0].partition_data[0].records)
+        return messages.produce.ProduceResponse()
+
+    def echo(_request):
+        row = messages.fetch.PartitionData(records=stored[-1])
+        topic = messages.fetch.FetchableTopicResponse(partitions=[row])
+        return messages.fetch.FetchResponse(responses=[topic])
+
+    server.handlers |= {PRODUCE: store, FETCH: echo}
+    server.piece_bytes = piece_bytes
+    brokers, echoes = known(connect, server, {"client.id": "mine"}), []
+    for payload in payloads:
+        row = messages.produce.PartitionProduceData(records=payload)
+        topic = messages.produce.TopicProduceData(name="t", partition_data=[row])
+        brokers.send(1, PRODUCE, (3, 12), messages.produce.ProduceRequest(topic_data=[topic]))
+        echoes.append(fetch(brokers))
+    assert [brokers.wait(one).responses[0].partitions[0].records for one in echoes] == payloads
+    assert server.client_ids == {"mine"}
+
+
+@pytest.mark.parametrize(
+    ("response", "code"),
+    [
+        (SILENCE, "TIMED_OUT"),
+        (HANG_UP, "CANNOT_CONNECT"),
+        (struct.pack(">i", 2**31 - 1), "CANNOT_CONNECT"),
+        (struct.pack(">ii", 4, 999), "CANNOT_CONNECT"),
+        (struct.pack(">iib", 5, 2, 0), "CANNOT_CONNECT"),
+    ],
+    ids=["silence", "closed", "huge", "wrong number", "malformed"],
+)
+def test_a_failure_fails_all_requests_and_the_next_one_connects_again(
+    server, connect, response, code
+):
+    server.handlers[FETCH] = lambda _: response
+    brokers = known(connect, server)
+    sent = [fetch(brokers, timeout_s=0.1 if response is SILENCE else 60) for _ in range(3)]
+    pump_until(brokers, lambda: all(one.is_done for one in sent))
+    assert sent[0].error.code == code
+    assert all(is_transient(one.error) for one in sent)
+    assert brokers.last_error_s > -inf
+    server.handlers[FETCH] = lambda _: messages.fetch.FetchResponse(session_id=7)
+    assert brokers.wait(fetch(brokers)).session_id == 7
+
+
+def test_a_request_that_is_not_served_fails_alone(server, connect):
+    server.handlers[FETCH] = lambda _: messages.fetch.FetchResponse()
+    brokers = known(connect, server)
+    refused = brokers.send(1, FETCH, (15, 16), None)
+    served = brokers.send(1, FETCH, (4, 16), lambda _: messages.fetch.FetchRequest())
+    brokers.wait(served)
+    assert (refused.error.code, refused.sent_s, served.version) == ("UNSUPPORTED_VERSION", inf, 13)
+
+
+def test_a_throttled_link_holds_its_next_request_back(server, connect):
+    server.handlers[FETCH] = lambda _: messages.fetch.FetchResponse(throttle_time_ms=3_600_000)
+    brokers = known(connect, server)
+    brokers.wait(fetch(brokers))
+    held = fetch(brokers)
+    brokers.wait(fetch(brokers, lane="other"))
+    assert (held.is_done, held.sent_s) == (False, inf)
+
+
+def test_another_thread_ends_a_pump_and_a_wait_keeps_the_signal(server, connect):
+    brokers = connect(server.settings())
+    threading.Thread(target=brokers.wake).start()
+    assert brokers.pump(3600)
+    brokers.wake()
+    brokers.wait_for_topics([], 60)
+    assert brokers.pump(3600)
+    assert not brokers.pump(0)
+
+
+def test_a_silent_bootstrap_address_is_passed_over(new_server, connect):
+    silent, alive = new_server(), new_server()
+    silent.handlers[API_VERSIONS] = lambda _: SILENCE
+    alive.topics = [topic_row("t", ID, (1, 4))]
+    bootstrap = f"127.0.0.1:{silent.port},127.0.0.1:{alive.port}"
+    brokers = connect(ClientSettings(bootstrap, {"socket.timeout.ms": "300000"}))
+    assert pump_until(brokers, lambda: brokers.leader(("t", 0))) == Leader(1, 4)
+
+
+def test_a_broker_that_has_moved_is_found_through_the_bootstrap_address(new_server, connect):
+    entry, old, new = new_server(), new_server(), new_server()
+    entry.nodes = {1: old}
+    old.handlers[FETCH] = lambda _: SILENCE
+    new.handlers[FETCH] = lambda _: messages.fetch.FetchResponse(session_id=2)
+    brokers = known(connect, entry)
+    stuck = fetch(brokers, timeout_s=3600)
+    pump_until(brokers, lambda: stuck.sent_s < inf)
+    old.handlers[METADATA] = lambda _: SILENCE
+    entry.nodes = {1: new}
+    brokers.refresh()
+    pump_until(brokers, lambda: stuck.error)
+    assert brokers.wait(fetch(brokers)).session_id == 2
+
+
+def test_without_a_broker_the_reason_is_raised_when_the_time_is_over(server, connect):
+    server.handlers[API_VERSIONS] = lambda _: HANG_UP
+    brokers = connect(server.settings())
+    brokers.refresh()
+    assert pump_until(brokers, lambda: brokers.metadata_error).code == "CANNOT_CONNECT"
+    with pytest.raises(ClientError, match=str(server.port)):
+        brokers.wait_for_topics(["t"], 0.05)
+
+
+def test_a_coordinator_is_asked_for_until_there_is_one_and_a_denial_is_raised(server, connect):
+    responses = [
+        Found(error_code=ErrorCode.coordinator_not_available),
+        Found(node_id=5, host="127.0.0.1", port=server.port),
+        Found(node_id=6, host="127.0.0.1", port=server.port),
+        Found(error_code=ErrorCode.transactional_id_authorization_failed),
+    ]
+    server.handlers[FIND_COORDINATOR] = lambda _: responses.pop(0)
+    brokers = connect(server.settings())
+    assert brokers.wait_for_coordinator(GROUP, "g", 60) == brokers.coordinator(GROUP, "g") == 5
+    brokers.forget_coordinator(GROUP, "g")
+    assert brokers.wait_for_coordinator(GROUP, "g", 60) == 6
+    with pytest.raises(ClientError, match="Describe on transactional id 'x'"):
+        brokers.wait_for_coordinator(TRANSACTION, "x", 60)
+
+
+def test_an_older_leader_is_believed_only_if_it_stays_or_the_topic_is_new():
+    metadata, now_s = Metadata(), time.monotonic()
+
+    def told(topic_id, leader, after_s):
+        response = messages.metadata.MetadataResponse(topics=[topic_row("t", topic_id, leader)])
+        metadata.update(response, now_s + after_s)
+        return metadata.topics["t"].leaders[0]
+
+    assert told(ID, (1, 5), 0) == told(ID, (2, 4), 1) == Leader(1, 5)
+    assert told(ID, (2, 4), 2 + DOUBT_S) == Leader(2, 4)
+    assert told(uuid4(), (3, 0), 3 + DOUBT_S) == Leader(3, 0)
+
+
+@pytest.mark.parametrize(
+    ("properties", "name"),
+    [
+        ({"client.id": "a", "security.protocol": "SSL", "socket.timeout.ms": "5000"}, None),
+        ({"security.protocol": "sasl_ssl", "sasl.mechanism": "OAUTHBEARER", "oauth_cb": id}, None),
+        ({"client.id": "a", "ssl.crl.location": "x"}, "ssl.crl.location"),
+        ({"socket.timeout.ms": "5s"}, "socket.timeout.ms"),
+        ({"socket.nagle.disable": "false"}, "socket.nagle.disable"),
+        ({"security.protocol": "sasl_ssl"}, "sasl.mechanism"),
+    ],
+)
+def test_a_property_that_would_be_ignored_is_named(properties, name):
+    assert unsupported(ClientSettings(properties=properties)) == name
