@@ -580,6 +580,7 @@ class Node:
             broker_epoch = -1  # With this epoch the next start would trust them.
         if self._is_joining:  # The replicas are as they were: after a crash they may have holes.
             broker_epoch = self.directory.previous_broker_epoch
+        self.partitions.note_high_watermarks()
         is_clean = not self._is_joining or broker_epoch >= 0
         self.directory.close(clean=is_clean, broker_epoch=broker_epoch)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import shlex
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -13,6 +14,7 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.wire import messages
+from flowlog.wire.set_aside import decode_set_aside
 
 from .connection import API_VERSIONS, Range
 from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
@@ -27,6 +29,7 @@ R = TypeVar("R")
 METADATA, ELECT_LEADERS, REASSIGN, LIST_MOVES = 3, 43, 45, 46
 DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER, DESCRIBE_PARTITIONS = 55, 60, 64, 75
 ALTER_SETTINGS, VOTE, ADD_VOTER, REMOVE_VOTER = 44, 52, 80, 81
+DESCRIBE_LOG_DIRS: Final = 35
 ALL_BROKERS: Final = (4, "")
 """The type and name of the resource that has the settings of all brokers."""
 TOPIC_RESOURCE: Final = 2
@@ -84,7 +87,7 @@ class Problem(NamedTuple):
     """What keeps a cluster from being healthy."""
 
     problem: str
-    """no-controller, voter-away, broker-away, offline or under-replicated."""
+    """no-controller, voter-away, broker-away, offline, under-replicated, unreachable or set-aside."""
     subject: str
     detail: str
 
@@ -228,7 +231,7 @@ class ClusterAdmin:
                     raise not_serving or error from None
 
     def problems(self, now_ms: int) -> list[Problem]:
-        """The health problems, including brokers that this machine cannot connect to."""
+        """The health problems, including those that only each broker itself can show."""
         state = self.describe()
         found = state.problems(now_ms)
         for broker in state.brokers:
@@ -239,7 +242,29 @@ class ClusterAdmin:
                 except OSError as error:
                     detail = f"cannot connect to {broker.address}, which it advertises: {error}"
                     found.append(Problem("unreachable", f"broker {broker.node_id}", detail))
+                else:
+                    found += self._set_aside_on(broker)
         return found
+
+    def _set_aside_on(self, broker: Broker) -> list[Problem]:
+        """Records that this broker has kept, because their partition's leader lacks them."""
+        request = messages.describe_log_dirs.DescribeLogDirsRequest(topics=())
+        try:
+            response = self._wire.call(broker.address, DESCRIBE_LOG_DIRS, (1, 4), request)
+            check(response.error_code, "describe the data directories", needs=DESCRIBING)
+        except ClientError as error:
+            self._wire.close()
+            return [Problem("unreachable", f"broker {broker.node_id}", str(error))]
+        return [
+            Problem(
+                "set-aside",
+                f"{one.topic}-{one.partition}",
+                f"its leader lacks offsets {one.start_offset} to {one.end_offset - 1}. On broker"
+                f" {broker.node_id}: flowlog log aside export {shlex.quote(f'{row.log_dir}/{one.folder}')}",
+            )
+            for row in response.results
+            for one in decode_set_aside(row.set_aside)
+        ]
 
     def describe(self, partitions: Sequence[PartitionState] | None = None) -> ClusterState:
         """Brokers, partitions, reassignments and the quorum; works without a controller too.

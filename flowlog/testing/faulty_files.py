@@ -64,7 +64,7 @@ class FaultyFiles:
     def fail_when(self, decide: Decide) -> None:
         """Call `decide(operation, path)` before each operation; it may return an error to raise.
 
-        Operations: open, read, write, truncate, size, sync, list, rename, remove, make, sync_dir.
+        Operations: open, read, write, truncate, size, sync, list, rename, link, remove, make, sync_dir.
         """
         self._decisions += (decide,)
 
@@ -118,6 +118,10 @@ class FaultyFiles:
     def rename(self, old: str, new: str) -> None:
         self.maybe_fail("rename", old)
         self._files.rename(old, new)
+
+    def link(self, path: str, new: str) -> None:
+        self.maybe_fail("link", path)
+        self._files.link(path, new)
 
     def remove(self, path: str) -> None:
         self.maybe_fail("remove", path)

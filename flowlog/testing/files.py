@@ -81,14 +81,23 @@ class MemoryDirectory:
         self.unsynced.clear()
         self._boundaries = [0]
 
-    def after_crash(self, rng: random.Random) -> MemoryDirectory:
+    def after_crash(
+        self, rng: random.Random, linked: dict[MemoryInode, MemoryInode] | None = None
+    ) -> MemoryDirectory:
+        """`linked`: the files that were seen so far, since one may have several names."""
+        linked = {} if linked is None else linked
         names = dict(self.durable)
         for name, node in self.unsynced[: rng.choice(self._boundaries)]:
             if node is None:
                 names.pop(name, None)
             else:
                 names[name] = node
-        left = MemoryDirectory({name: node.after_crash(rng) for name, node in names.items()})
+        left = MemoryDirectory()
+        for name, node in names.items():
+            if isinstance(node, MemoryDirectory):
+                left.names[name] = node.after_crash(rng, linked)
+            else:
+                left.names[name] = linked[node] = linked.get(node) or node.after_crash(rng)
         left.durable = dict(left.names)
         return left
 
@@ -200,7 +209,7 @@ class MemoryFiles:
     def fail_when(self, decide: Callable[[str, str], OSError | None]) -> None:
         """Call `decide(operation, path)` before each operation; it may return an error to raise.
 
-        Operations: open, read, write, truncate, size, sync, list, rename, remove, make, sync_dir.
+        Operations: open, read, write, truncate, size, sync, list, rename, link, remove, make, sync_dir.
         """
         self._failures.append(decide)
 
@@ -293,6 +302,15 @@ class MemoryFiles:
         if old_name not in directory.names:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), old)
         directory.change((new_name, directory.names[old_name]), (old_name, None))
+
+    def link(self, path: str, new: str) -> None:
+        self.maybe_fail("link", path)
+        node, (directory, name) = self.node_at(path), self._parent(new)
+        if node is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        if name in directory.names:
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), new)
+        directory.change((name, node))
 
     def remove(self, path: str) -> None:
         self.maybe_fail("remove", path)

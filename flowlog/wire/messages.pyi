@@ -1294,7 +1294,8 @@ class describe_log_dirs:
             total_bytes: int
             usable_bytes: int
             is_cordoned: bool
-            def __init__(self, *, error_code: int = ..., log_dir: str = ..., topics: Sequence[describe_log_dirs.response.DescribeLogDirsTopic] = ..., total_bytes: int = ..., usable_bytes: int = ..., is_cordoned: bool = ...) -> None: ...
+            set_aside: Bytes
+            def __init__(self, *, error_code: int = ..., log_dir: str = ..., topics: Sequence[describe_log_dirs.response.DescribeLogDirsTopic] = ..., total_bytes: int = ..., usable_bytes: int = ..., is_cordoned: bool = ..., set_aside: Bytes = ...) -> None: ...
         class DescribeLogDirsResponse:
             throttle_time_ms: int
             error_code: int

@@ -102,8 +102,9 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("is_lower_bound", "bool", 27_003, False),
         _own("log_start_offset", "int64", 27_004, 0),
     ),
+    "DescribeLogDirsResult": (_own("set_aside", "bytes", 27_000, b""),),
 }
-"""flowlog's own tagged fields, by struct; see `unread`. Kafka counts its tags from 0."""
+"""flowlog's own tagged fields, by struct; see `unread` and `set_aside`. Kafka counts its tags from 0."""
 
 
 def _describe(kio_struct: Any) -> StructSchema:

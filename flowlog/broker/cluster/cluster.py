@@ -40,6 +40,7 @@ from flowlog.broker.controller.records import (
 from flowlog.broker.peers import Address, Dialer, is_gone
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetcher import ReplicaFetcher
+from flowlog.broker.replication.held_logs import HeldLogs
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.throttle import Throttle
@@ -135,6 +136,9 @@ class Cluster:
             response_bytes=config.integer("replica.fetch.response.max.bytes"),
             partition_bytes=config.integer("replica.fetch.max.bytes"),
         )
+        self._held_logs = HeldLogs(
+            quorum.node_id, controller.image, partitions, address_of=self.address_of, dialer=dialer
+        )
         self.voter_changes = VoterChanges(quorum, clock)
         self._leader_search = LeaderSearch(quorum.node_id, controller, self.address_of, dialer)
         self._isr_keeper = IsrKeeper(
@@ -191,6 +195,7 @@ class Cluster:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self.membership.run)
                 tasks.start_soon(self.fetcher.run)
+                tasks.start_soon(self._held_logs.run)
                 tasks.start_soon(self._isr_keeper.run)
                 tasks.start_soon(self.voter_changes.run)
                 tasks.start_soon(self._monitor_brokers)

@@ -44,13 +44,21 @@ class ImageFollower:
     async def load(self, snapshot: Snapshot) -> None:
         """Load a snapshot. It has no per-record offsets, so all records get its last offset."""
         image, applied = self._controller.image, list[MetadataRecord]()
-        for record in difference(image, snapshot.image()):
+        later = snapshot.image()
+        vanished = (
+            image.topics_by_id.keys() - later.topics_by_id.keys() - later.removed_topics.keys()
+        )
+        image.vanished_topics = vanished
+        for record in difference(image, later):
             image.offset = max(snapshot.id.end_offset - 1, 0)
             applied += image.apply(record)
         image.offset = snapshot.id.end_offset
         image.kraft_version = snapshot.kraft_version
         self._last_timestamp_ms = snapshot.last_timestamp_ms
         await self._controller.notify(applied)
+        for topic_id in vanished:  # Nobody deleted them: the metadata may have gone back.
+            del image.removed_topics[topic_id]
+        image.vanished_topics = set()
 
     def snapshot(self, snapshot_id: SnapshotId) -> Snapshot | None:
         """The image as it is now; None in the middle of a metadata transaction."""

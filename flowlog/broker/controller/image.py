@@ -125,6 +125,11 @@ class PartitionImage:
     """The log directory of each replica, in their order."""
     recovery_state: int = 0
     """1 after an unclean election, until the leader has recovered."""
+    unclean_epoch: int = field(default=0, compare=False)
+    """The last leader epoch whose leader may have lacked committed records when it was elected.
+
+    It is not stored. A snapshot hides earlier elections, so its epoch counts as such.
+    """
 
     def depends_on(self, node_id: int, registered: Container[int]) -> bool:
         """Whether only this broker has all committed records, or had them before a crash."""
@@ -169,6 +174,8 @@ class MetadataImage:
         self.controllers: dict[int, RegisterControllerRecord] = {}
         self.topics: dict[str, TopicImage] = {}
         self.topics_by_id: dict[UUID, TopicImage] = {}
+        self.vanished_topics: set[UUID] = set()
+        """While a snapshot is loaded: the topics that it lacks, without a record of their deletion."""
         self.removed_topics: dict[UUID, str] = {}
         """Names of deleted topics by id. Only these topics' leftover logs may be deleted."""
         self.next_producer_id = 0
@@ -396,6 +403,7 @@ class MetadataImage:
                 record.last_known_elr or (),
                 record.directories or (MIGRATING_DIRECTORY,) * len(record.replicas),
                 record.leader_recovery_state,
+                record.leader_epoch,
             )
         )
 
@@ -483,6 +491,7 @@ def _registration(record: RegisterBrokerRecord, offset: int) -> BrokerRegistrati
 
 def _changed(old: PartitionImage, record: PartitionChangeRecord) -> PartitionImage:
     """Naming a leader begins a new leader epoch, also when it is the one that leads already."""
+    is_unclean = record.leader not in (None, NO_LEADER, *old.isr, *old.elr)
     return PartitionImage(
         old.index,
         _new(record.replicas, old.replicas),
@@ -496,6 +505,7 @@ def _changed(old: PartitionImage, record: PartitionChangeRecord) -> PartitionIma
         _new(record.last_known_elr, old.last_known_elr),
         _new(record.directories, old.directories),
         _new(record.leader_recovery_state, old.recovery_state),
+        old.leader_epoch + 1 if is_unclean else old.unclean_epoch,
     )
 
 

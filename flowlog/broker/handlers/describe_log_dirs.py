@@ -1,6 +1,7 @@
 """DescribeLogDirs (API key 35): the data folders and the size of each partition in them.
 
-Versions 1-5. v3 adds a top-level error, v4 the file system's total and free bytes.
+Versions 1-5. v3 adds a top-level error, v4 the file system's total and free bytes. A tagged field of our
+own lists the records that were set aside.
 Source: DescribeLogDirsRequest.json in apache/kafka; KIP-113, KIP-827.
 """
 
@@ -14,6 +15,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.replication.partition import Partition
 from flowlog.wire import messages
+from flowlog.wire.set_aside import SetAside, encode_set_aside
 
 API_KEY: Final = 35
 VERSIONS: Final = (1, 5)
@@ -26,9 +28,17 @@ def handle(request: Any, context: RequestContext) -> Any:
     for partition in _wanted(request, context):
         by_topic = by_folder.setdefault(directories.path_of(partition.log), {})
         by_topic.setdefault(partition.topic, []).append(partition)
+    aside: dict[str, list[SetAside]] = {}
+    for one in directories.aside():
+        if one.is_reported:
+            path, _, name = one.path.rpartition("/")
+            row = SetAside(one.topic, one.partition, one.start_offset, one.end_offset, name)
+            aside.setdefault(path, []).append(row)
     return m.DescribeLogDirsResponse(
         results=tuple(
-            _offline_row(path) if is_offline else _folder_row(path, by_folder.get(path, {}))
+            _offline_row(path)
+            if is_offline
+            else _folder_row(path, by_folder.get(path, {}), aside.get(path, []))
             for path, is_offline in directories.statuses()
         )
     )
@@ -40,7 +50,7 @@ def _offline_row(path: str) -> Any:
     )
 
 
-def _folder_row(path: str, by_topic: dict[str, list[Partition]]) -> Any:
+def _folder_row(path: str, by_topic: dict[str, list[Partition]], aside: list[SetAside]) -> Any:
     m = messages.describe_log_dirs
     try:
         usage = shutil.disk_usage(path)
@@ -50,6 +60,7 @@ def _folder_row(path: str, by_topic: dict[str, list[Partition]]) -> Any:
         log_dir=path,
         total_bytes=usage.total,
         usable_bytes=usage.free,
+        set_aside=encode_set_aside(aside),
         topics=tuple(
             m.DescribeLogDirsTopic(name=topic, partitions=tuple(map(_partition_row, partitions)))
             for topic, partitions in by_topic.items()

@@ -122,6 +122,7 @@ class Housekeeping:
             await checkpoint()  # requests go first
 
     async def _checkpoint(self) -> None:
+        self._node.partitions.note_high_watermarks()
         await self._node.directory.write_checkpoints()
         await self._keep_reserve()
 

@@ -114,6 +114,9 @@ class Collector:
             "metadata_offset": self._image.offset,
             "isr_shrinks_total": self._isr_shrinks,
             "log_dirs_offline": sum(one.is_offline for one in self._node.directory.statuses()),
+            "set_aside_records": sum(
+                one.offset_count for one in self._node.directory.aside() if one.is_reported
+            ),
             "connections": self._server.connection_count,
             "broker_cpu_seconds_total": time.process_time(),
         }

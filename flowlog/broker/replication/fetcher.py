@@ -44,6 +44,7 @@ from flowlog.wire.follower_fetch import (
 from flowlog.wire.primitives import Buffer, ProtocolError
 
 from .fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
+from .last_copy import shared_end
 from .partitions import Followed, Partitions
 from .throttle import Throttle
 
@@ -366,10 +367,11 @@ class ReplicaFetcher:
             raise KafkaError(ErrorCode(row.error_code))
         if row.diverging_epoch is not None:
             epoch, leader_end = row.diverging_epoch
-            _, end_offset = log.epochs.end_offset_for(epoch, log.log_end_offset)
-            end_offset = min(max(0, end_offset), leader_end)
+            end_offset = shared_end(
+                log.epochs.entries, log.log_end_offset, leader_epoch=epoch, leader_end=leader_end
+            )
             logger.info("%s is truncated from %d to %d", log.name, log.log_end_offset, end_offset)
-            followed.truncate_to(end_offset)
+            self._partitions.truncate(followed, end_offset, leader_end=leader_end)
             return
         records = cast(Buffer, row.records)
         if followed.is_copy and records and followed.would_skip_offsets(records):
@@ -398,7 +400,7 @@ class ReplicaFetcher:
         log = followed.log
         latest = await self._list_offset(peer, followed, LATEST)
         if latest < log.log_end_offset:
-            followed.truncate_to(latest)
+            self._partitions.truncate(followed, latest, leader_end=latest)
             return
         earliest = await self._list_offset(peer, followed, EARLIEST)
         logger.info("%s is reset to its leader's log start offset %d", log.name, earliest)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -29,14 +29,17 @@ from flowlog.broker.controller.records import (
     RemoveTopicRecord,
 )
 from flowlog.broker.storage.directory_survey import RESTORE
+from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
-from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.storage.partition_log import Keep, PartitionLog
 from flowlog.clock import Clock
-from flowlog.errors import KafkaError
+from flowlog.errors import KafkaError, StorageError
+from flowlog.logs import RARELY
 from flowlog.records.batch import Buffer, CorruptBatchError, iter_batches
 
+from .last_copy import may_be_acknowledged, proven_committed
 from .partition import Partition
 from .replicas import Replicas
 
@@ -66,19 +69,42 @@ def reconcile_logs(image: MetadataImage, directories: LogManager) -> None:
             logger.info("deleting the log %s-%d of a topic that was deleted", topic_id, index)
             directories.delete(topic_id, index)
         else:
-            aside = directories.set_aside(topic_id, index)
-            logger.error(
-                "storage.stray: the metadata does not know the topic of %s-%d; its log is not served, "
-                "and kept as %s. It is served again once the metadata knows its topic; -X %s=true "
-                "restores it as a topic on a single broker",
-                directories.strays()[topic_id, index].identity.topic,
-                index,
-                aside,
-                RESTORE,
-            )
+            _keep_as_stray(directories, topic_id, index)
     for topic_id, index in directories.lost():
         if topic_id not in image.topics_by_id:
             directories.delete(topic_id, index)
+    _discard_aside(directories, image.removed_topics)
+
+
+def _keep_as_stray(directories: LogManager, topic_id: UUID, index: int) -> None:
+    aside = directories.set_aside(topic_id, index)
+    logger.error(
+        "storage.stray: the metadata does not know the topic of %s-%d; its log is not served, "
+        "and kept as %s. It is served again once the metadata knows its topic; -X %s=true "
+        "restores it as a topic on a single broker",
+        directories.strays()[topic_id, index].identity.topic,
+        index,
+        aside,
+        RESTORE,
+    )
+
+
+def _discard_aside(directories: LogManager, topic_ids: Container[UUID]) -> None:
+    """Records that were set aside are deleted with their topic."""
+    for aside in directories.aside():
+        if aside.topic_id in topic_ids:
+            logger.info("deleting %s, because its topic was deleted", aside.path)
+            try:
+                directories.discard_aside(aside)
+            except OSError as error:
+                logger.warning(
+                    "storage.delete: %s stays until the next start: %s", aside.path, error
+                )
+
+
+def _note_high_watermark(replica: Partition | Followed) -> None:
+    log = replica.log
+    log.checkpointed_high_watermark = max(log.checkpointed_high_watermark, replica.high_watermark)
 
 
 @dataclass(slots=True)
@@ -122,9 +148,9 @@ class Followed:
         else:
             self.reader.follow(high_watermark)
 
-    def truncate_to(self, end_offset: int) -> None:
+    def truncate_to(self, end_offset: int, keep: Keep | None = None) -> None:
         """Discard the records from `end_offset` on, which the leader does not have."""
-        self.log.truncate_to(end_offset)
+        self.log.truncate_to(end_offset, keep)
         self.high_watermark = min(self.high_watermark, self.log.log_end_offset)
         self.close_reader()
 
@@ -202,13 +228,11 @@ class Partitions:
         self._image = image
         self.directories = directory
         self._group_commit = group_commit
-        self._log_config = log_config
+        self.log_config = log_config
         self._by_topic: dict[str, dict[int, Partition]] = {}
         self._by_id: dict[UUID, dict[int, Partition]] = {}
         self._offline: set[tuple[UUID, int]] = set()
         """Partitions whose log is damaged, or lies in a directory that could not be opened."""
-        self._moved_away: set[tuple[UUID, int]] = set()
-        """Partitions reassigned elsewhere whose log is kept until they have a leader."""
 
     def __iter__(self) -> Iterator[Partition]:
         for partitions in self._by_topic.values():
@@ -217,6 +241,45 @@ class Partitions:
     def local_replicas(self) -> list[Partition | Followed]:
         """Leaders and followers. Iterating over `Partitions` gives only the leaders."""
         return [*self, *self.followed.values()]
+
+    def note_high_watermarks(self) -> None:
+        """Pass the high watermarks to the logs, for their next checkpoint."""
+        for replica in self.local_replicas():
+            _note_high_watermark(replica)
+
+    def truncate(self, followed: Followed, end_offset: int, *, leader_end: int) -> None:
+        """Truncate a follower to its leader's log; set aside what may have been acknowledged.
+
+        Raises StorageError, also if there is no room for that: the log is then unchanged.
+        """
+        log, keep = followed.log, None
+        _note_high_watermark(followed)
+        committed = proven_committed(
+            log.checkpointed_high_watermark,
+            leader_end=leader_end,
+            is_compacted=log.config.is_compacted,
+        )
+        topic = self._image.topics_by_id.get(followed.topic_id)
+        lacked = range(max(end_offset, log.log_start_offset), log.log_end_offset)
+        if topic is not None and may_be_acknowledged(
+            topic.partitions[followed.index], log.epochs.entries, lacked, high_watermark=committed
+        ):
+            keep = self.directories.keeper(log, is_reported=True)
+        try:
+            followed.truncate_to(end_offset, keep)
+        except StorageError as error:
+            if keep is not None and error.errno in NO_SPACE:
+                logger.error(
+                    "storage.aside: the leader of %s lacks offsets %d to %d, which may have been"
+                    " acknowledged. This replica stays out of sync until there is room to set them"
+                    " aside: %s",
+                    log.name,
+                    lacked[0],
+                    lacked[-1],
+                    error.strerror,
+                    extra=RARELY,
+                )
+            raise
 
     def replicated_logs(self) -> list[PartitionLog]:
         """The logs of followers, and of leaders that have followers."""
@@ -348,14 +411,21 @@ class Partitions:
     def _handle_damage(self, log: PartitionLog, image: PartitionImage) -> None:
         """Truncate a replica at its damage, unless it has the only copy of the later records.
 
-        A log with a gap would be mistaken for complete up to its end.
+        A log with a gap would be mistaken for complete up to its end. The later records are held.
         """
         if self._has_other_replicas(image):
+            try:
+                end_offset = log.cut_at_damage(self.directories.keeper(log, is_reported=False))
+            except StorageError as error:
+                if error.errno not in NO_SPACE:
+                    raise
+                self._recreate_replica((log.topic_id, log.partition))
+                return
             logger.error(
                 "storage.damage: the replica of %s is intact up to offset %d, and fetches the rest from "
                 "other brokers",
                 log.name,
-                log.cut_at_damage(),
+                end_offset,
             )
         else:
             logger.error(
@@ -366,13 +436,10 @@ class Partitions:
             )
 
     def _recreate_replica(self, key: tuple[UUID, int]) -> None:
-        """Set aside a damaged replica, so that it is recreated from other brokers."""
+        """Hold a damaged replica's records, so that it is recreated from other brokers."""
         name = self.name(*key)
         logger.error("storage.damage: the replica of %s is recreated from other brokers", name)
-        if self.directories.has(*key):
-            aside = self.directories.set_aside(*key)
-            logger.warning("%s is kept, and can be deleted once the replica is in sync", aside)
-        self.directories.delete(*key)
+        self.directories.hold(*key)
 
     def _has_other_replicas(self, image: PartitionImage) -> bool:
         """Whether another broker has every committed record, and so leads or could lead."""
@@ -490,7 +557,9 @@ class Partitions:
             # This replica cannot be elected, nor join the ISR before it has fetched in this epoch.
             is_out_of_sync = self._node_id not in (*image.isr, *image.elr)
             if image.leader != NO_LEADER and is_out_of_sync and followed.log.has_damage:
+                _note_high_watermark(followed)
                 self._handle_damage(followed.log, image)
+                followed.log = self._log(topic, image)  # On a full disk it is a new one.
                 followed.high_watermark = min(followed.high_watermark, followed.log.log_end_offset)
         followed.leader = NO_LEADER if image.leader == self._node_id else image.leader
         followed.leader_epoch = image.leader_epoch
@@ -498,24 +567,21 @@ class Partitions:
     def _drop_reassigned(
         self, topic: TopicImage, image: PartitionImage, led: Partition | None
     ) -> None:
-        """Drop a replica that was reassigned away; keep its log while there is no leader."""
+        """Drop a replica that was reassigned away. `HeldLogs` deletes its records."""
         key = topic.topic_id, image.index
         self._stop_leading(led)
         if (followed := self.followed.pop(key, None)) is not None:
             followed.close_reader()
-        if self.directories.get(*key) is None:
-            return
-        if image.leader == NO_LEADER:
-            self._moved_away.add(key)
-            return
-        logger.info("%s-%d was reassigned; the local replica is deleted", topic.name, key[1])
-        self._moved_away.discard(key)
-        self.directories.delete(*key)
+            _note_high_watermark(followed)
+        if self.directories.get(*key) is not None:
+            logger.info("%s-%d was reassigned; the local replica is dropped", topic.name, key[1])
+            self.directories.hold(*key)
 
     def _stop_leading(self, led: Partition | None) -> None:
         if led is None:
             return
         led.resign()
+        _note_high_watermark(led)
         by_index = self._by_id[led.topic_id]
         del by_index[led.index]
         if not by_index:
@@ -525,8 +591,7 @@ class Partitions:
 
     def _log(self, topic: TopicImage, image: PartitionImage) -> PartitionLog:
         log = self.directories.get(topic.topic_id, image.index)
-        config = self._log_config(topic.name)
-        self._moved_away.discard((topic.topic_id, image.index))
+        config = self.log_config(topic.name)
         if log is None:
             log = self.directories.create(topic.name, topic.topic_id, image.index, config)
         log.config = config
@@ -540,20 +605,29 @@ class Partitions:
             if partition.replicas is not None:
                 partition.resign()  # Its followers will never fetch the rest.
             partition.wake_all()
-            self.directories.delete(topic_id, partition.index)
+            self._delete(topic_id, partition.index)
         for key in [key for key in self.followed if key[0] == topic_id]:
             self.followed.pop(key).close_reader()
-            self.directories.delete(*key)
-        for unserved in (self._offline, self._moved_away):
-            for key in [key for key in unserved if key[0] == topic_id]:
-                unserved.remove(key)
-                self.directories.delete(*key)
+            self._delete(*key)
+        for key in [key for key in self._offline if key[0] == topic_id]:
+            self._offline.remove(key)
+            self._delete(*key)
+        if topic_id not in self._image.vanished_topics:
+            _discard_aside(self.directories, (topic_id,))
+
+    def _delete(self, topic_id: UUID, index: int) -> None:
+        """Delete a log with its topic, unless the metadata has only forgotten that."""
+        log = self.directories.get(topic_id, index)
+        has_files = self.directories.is_damaged(topic_id, index) or (log and log.has_files)
+        if has_files and topic_id in self._image.vanished_topics:
+            _keep_as_stray(self.directories, topic_id, index)
+        self.directories.delete(topic_id, index)
 
     def _configure(self, name: str) -> None:
         topic = self._image.topic(name)
         if topic is None:  # It is deleted in a moment.
             return
-        config, led = self._log_config(name), self._by_id.get(topic.topic_id, {})
+        config, led = self.log_config(name), self._by_id.get(topic.topic_id, {})
         for image in topic.partitions:
             if (partition := led.get(image.index)) is not None:
                 partition.log.config = config

@@ -418,14 +418,11 @@ class LogCheckpoints:
 
     def begin(self, logs: Mapping[LogKey, PartitionLog]) -> CheckpointJob:
         """A job that writes all checkpoints from the logs' current state."""
-        watermarks = {key: log.checkpointed_high_watermark for key, log in logs.items()}
         cleaned = {key: log.cleaned_to for key, log in logs.items() if log.cleaned_to}
         for key, row in self._not_served(logs):
-            watermarks[key] = row.high_watermark
             if row.cleaned_to:
                 cleaned[key] = row.cleaned_to
         offsets = self._log_points(logs)
-        offsets[HIGH_WATERMARKS] = watermarks
         offsets[CLEANED_TO] = cleaned
         return self._job(offsets)
 
@@ -434,7 +431,7 @@ class LogCheckpoints:
         return self._job({LOG_STARTS: self._log_points(logs)[LOG_STARTS]})
 
     def write_log_points(self, logs: Mapping[LogKey, PartitionLog]) -> None:
-        """Write only recovery points and log start offsets, now. Raises StorageError."""
+        """Write only the offsets that a truncation lowers, now. Raises StorageError."""
         self.run(self._job(self._log_points(logs)))
 
     def run(self, job: CheckpointJob) -> None:
@@ -452,11 +449,12 @@ class LogCheckpoints:
             for key, log in logs.items()
             if log.log_start_offset > log.segments[0].base_offset
         }
+        watermarks = {key: log.checkpointed_high_watermark for key, log in logs.items()}
         for key, row in self._not_served(logs):
-            points[key] = row.recovery_point
+            points[key], watermarks[key] = row.recovery_point, row.high_watermark
             if row.log_start_offset:
                 starts[key] = row.log_start_offset
-        return {RECOVERY_POINTS: points, LOG_STARTS: starts}
+        return {RECOVERY_POINTS: points, LOG_STARTS: starts, HIGH_WATERMARKS: watermarks}
 
     def _not_served(
         self, logs: Mapping[LogKey, PartitionLog]

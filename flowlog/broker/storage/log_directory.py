@@ -30,6 +30,7 @@ from flowlog.broker.storage.files.names import (
     directory_name,
     is_deleted_name,
     is_valid_topic,
+    parse_aside_name,
     parse_directory_name,
     parse_stray_name,
 )
@@ -47,6 +48,8 @@ from flowlog.errors import ConfigError, StorageError
 
 from . import directory_files as df
 from .append_times_file import AppendTimesFile
+from .aside.folder import Aside
+from .aside.store import AsideStore
 from .directory_files import LogCheckpoint, LogCheckpoints
 from .group_commit import flush_all
 from .log_config import LogConfig
@@ -77,7 +80,11 @@ class DeletedLogs:
         except OSError as error:
             _log_kept(directory, error)
             return
-        self._to_remove.append((self._clock.monotonic_ms() + delay_ms, deleted))
+        self.add_renamed(deleted, delay_ms=delay_ms)
+
+    def add_renamed(self, path: str, *, delay_ms: int) -> None:
+        """Note when to remove a directory that has a deleted name."""
+        self._to_remove.append((self._clock.monotonic_ms() + delay_ms, path))
 
     def remove_due(self) -> int:
         """Remove the directories whose delay has passed; return how many."""
@@ -188,6 +195,7 @@ class LogDirectory:
         """Offline logs, which are neither served nor modified."""
         self.strays: dict[df.LogKey, StrayLog] = {}
         """The newest stray log of each partition."""
+        self.aside = AsideStore(environment.files, path)
         self.on_created: Callable[[df.LogKey], None] = _nothing
         """Called when a log gets its first files."""
         self.on_cut: Callable[[df.LogKey], None] = _nothing
@@ -374,6 +382,28 @@ class LogDirectory:
         log.drop_files()
         self._deleted.add(log.directory, delay_ms=log.config.file_delete_delay_ms)
 
+    def hold(self, topic_id: uuid.UUID, partition: int) -> None:
+        """As `delete`, but the files stay in `aside` if there are records. Raises StorageError."""
+        key = topic_id, partition
+        log = self._logs.get(key)
+        if log is None and self.damaged[key].identity == _unnamed(key):
+            # It may be another partition's folder, of which this one's leader knows nothing.
+            logger.warning("storage.stray: %s is kept", self.set_aside(*key))
+            return
+        if log is None or log.log_start_offset < log.log_end_offset:
+            if log is not None:
+                self._written.forget(log)
+            try:
+                self.aside.hold_log(f"{self.path}/{directory_name(*key)}", key, log)
+            except OSError as error:
+                failure = self.health.storage_error(f"rename {directory_name(*key)}", error)
+                raise failure from error
+        self.delete(*key)
+
+    def discard_aside(self, aside: Aside) -> None:
+        """Delete set-aside records; their files go with the next checkpoint. Raises OSError."""
+        self.aside.discard(aside, partial(self._deleted.add_renamed, delay_ms=0))
+
     def set_aside(self, topic_id: uuid.UUID, partition: int) -> str:
         """Stop serving a log and keep its files under another name, which is returned.
 
@@ -484,6 +514,8 @@ class LogDirectory:
                 self._open_log(path, key, closed=how)
             elif is_deleted_name(entry.name):
                 self._deleted.remove(path)
+            elif parse_aside_name(entry.name):
+                self.aside.load(path)
             elif (stray_key := parse_stray_name(entry.name)) is not None:
                 identity = self._read_identity(path) or _unnamed(stray_key)
                 self._note_stray(stray_key, StrayLog(path, identity))

@@ -33,9 +33,10 @@ from flowlog.clock import PATIENCE_MS, Clock
 from flowlog.errors import ConfigError, StorageError
 
 from . import directory_files as df
+from .aside.folder import Aside
 from .log_config import LogConfig
 from .log_directory import LogDirectory, StrayLog
-from .partition_log import PartitionLog
+from .partition_log import Keep, PartitionLog
 from .reserve import Reserve
 from .shutdown_epoch import take_epoch, write_epoch
 
@@ -288,6 +289,39 @@ class LogManager:
                 directory.delete(topic_id, partition)
                 self.deleted_count += 1
         self._places.lost.pop((topic_id, partition), None)
+
+    # Records that may be the last copy
+
+    def aside(self) -> list[Aside]:
+        """What is held or reported, in the directories that are online."""
+        online = (d for d in self._directories if d.health.failure is None)
+        return [aside for directory in online for aside in directory.aside.all()]
+
+    def keeper(self, log: PartitionLog, *, is_reported: bool) -> Keep:
+        """For a truncation of `log`: sets aside what it removes."""
+        store = self._directory_of(log.directory).aside
+        return partial(store.keep_tail, log, is_reported=is_reported)
+
+    def hold(self, topic_id: uuid.UUID, partition: int) -> None:
+        """As `delete`, but the records are held in `aside`. Raises StorageError."""
+        for directory in self._directories:
+            if directory.has(topic_id, partition):
+                directory.hold(topic_id, partition)
+                self.deleted_count += 1
+        self._places.lost.pop((topic_id, partition), None)
+
+    def report_aside(self, held: Aside, start_offset: int) -> None:
+        """Keep held records from `start_offset` on for good. Raises OSError."""
+        self._directory_of(held.path).aside.report(held, start_offset)
+
+    def discard_aside(self, aside: Aside) -> None:
+        """Raises OSError."""
+        self._directory_of(aside.path).discard_aside(aside)
+
+    def _directory_of(self, folder: str) -> LogDirectory:
+        return next(d for d in self._directories if d.path == folder.rpartition("/")[0])
+
+    # Stray logs
 
     def strays(self) -> dict[df.LogKey, StrayLog]:
         """Logs that were set aside."""

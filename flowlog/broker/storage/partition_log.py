@@ -94,6 +94,23 @@ class AppendResult(NamedTuple):
     is_duplicate: bool
 
 
+class Cut(NamedTuple):
+    """Where a truncation begins: a segment, a position in it, and the log's new end offset."""
+
+    segment: int
+    position: int
+    end_offset: int
+
+    @property
+    def takes_all(self) -> bool:
+        """Whether all files are removed. Otherwise that segment's file is truncated in place."""
+        return self.segment == self.position == 0
+
+
+Keep = Callable[[Cut], None]
+"""Called before a truncation changes anything, to save the records. It may raise OSError."""
+
+
 class PartitionLog:
     """One partition's segments and what is derived from them.
 
@@ -134,7 +151,7 @@ class PartitionLog:
         self.log_start_offset = log_start_offset
         self.log_end_offset = segments.active.next_offset
         self.checkpointed_high_watermark = 0
-        """For replication: read at start, written with the other checkpoints."""
+        """Exclusive: records below it were committed. Replication sets it before a checkpoint."""
         self.cleaned_to = 0
         """Exclusive: what lies below was compacted; kept in `cleaner-offset-checkpoint`."""
         self.before_truncation: Callable[[PartitionLog], None] = _nothing
@@ -596,7 +613,7 @@ class PartitionLog:
 
     # Truncation
 
-    def truncate_to(self, offset: int) -> int:
+    def truncate_to(self, offset: int, keep: Keep | None = None) -> int:
         """Remove every batch that reaches to `offset` or beyond; return the new log end offset.
 
         The end is less than `offset` when that lies inside a batch: batches are not split.
@@ -605,15 +622,15 @@ class PartitionLog:
         if offset >= self.log_end_offset:
             self.epochs.truncate_from_end(self.log_end_offset)  # Drops an epoch with no records.
             return self.log_end_offset
-        if offset < self.segments[0].base_offset:
+        if offset < self.segments[0].base_offset and keep is None:
             return self.truncate_fully_and_start_at(offset)
         try:
-            self._cut_at(offset)
+            self._keep_and_cut(self._cut_at(offset), keep)
         except DISK_ERRORS as error:
             raise self.errors.translate("truncate", error) from error
         return self.log_end_offset
 
-    def cut_at_damage(self) -> int:
+    def cut_at_damage(self, keep: Keep | None = None) -> int:
         """Truncate at the first damaged record; return the new log end offset.
 
         For a replicated partition: this replica fetches the rest from the others.
@@ -622,7 +639,7 @@ class PartitionLog:
         damages = ((i, s.damaged[0]) for i, s in enumerate(self.segments) if s.damaged)
         index, damage = next(damages)
         try:
-            self._cut(index, damage.position, damage.start_offset)
+            self._keep_and_cut(Cut(index, damage.position, damage.start_offset), keep)
         except DISK_ERRORS as error:
             raise self.errors.translate("truncate", error) from error
         return self.log_end_offset
@@ -669,15 +686,25 @@ class PartitionLog:
             self._health.take_offline(reason)
             raise StorageError(reason.errno, f"cut {self.name} at {offset}: {reason}") from error
 
-    def _cut_at(self, offset: int) -> None:
-        """Remove the batches that reach to `offset`."""
+    def _cut_at(self, offset: int) -> Cut:
+        """The cut that removes the batches that reach to `offset`."""
+        if offset < self.segments[0].base_offset:
+            return Cut(0, 0, offset)
         index = self.segments.floor_index(offset)
         segment = self.segments[index]
         position, end_offset = segment.size_bytes, offset
         first_gone = find_batch(segment, offset)
         if first_gone is not None:
             position, end_offset = first_gone.position, min(offset, first_gone.header.base_offset)
-        self._cut(index, position, end_offset)
+        return Cut(index, position, end_offset)
+
+    def _keep_and_cut(self, cut: Cut, keep: Keep | None) -> None:
+        if keep is not None:
+            keep(cut)
+        if keep is not None and cut.takes_all:  # The files have second names now.
+            self.truncate_fully_and_start_at(cut.end_offset)
+        else:
+            self._cut(*cut)
 
     def _cut(self, index: int, position: int, end_offset: int) -> None:
         """Truncate the log at a position in one of its segments, in a crash-safe order."""
@@ -686,8 +713,11 @@ class PartitionLog:
             self.reader.transaction_index(segment)  # In memory while the segment grows.
         self._announce_cut(end_offset, log_start_offset=min(self.log_start_offset, end_offset))
         self.snapshots.remove_above(end_offset)
-        for later in reversed(self.segments.remove_last(len(self.segments) - 1 - index)):
+        removed = self.segments.remove_last(len(self.segments) - 1 - index)
+        for later in reversed(removed):
             later.remove()
+        if removed:  # Else a power cut could bring them back behind a gap.
+            self.environment.files.sync_dir(self.directory)
         segment.truncate(position, end_offset)
         self._after_cut(end_offset)
 
@@ -699,6 +729,7 @@ class PartitionLog:
         """
         self.flusher.lower(end_offset)
         self.cleaned_to = min(self.cleaned_to, end_offset)
+        self.checkpointed_high_watermark = min(self.checkpointed_high_watermark, end_offset)
         self.log_start_offset = log_start_offset
         self.before_removal(self)
         self.before_truncation(self)

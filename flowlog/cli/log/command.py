@@ -14,6 +14,8 @@ from flowlog.cli.text import plural, short_size
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.text_files import user_path
 
+from . import aside
+
 path_argument = click.argument("paths", nargs=-1, required=True, metavar="PATH...")
 
 
@@ -26,6 +28,9 @@ class LogGroup(Group):
 @click.group("log", cls=LogGroup)
 def command() -> None:
     """Inspect and verify log files without a broker."""
+
+
+command.add_command(aside.command)
 
 
 @command.command("dump")

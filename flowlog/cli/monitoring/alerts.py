@@ -79,7 +79,15 @@ ALERTS: Final = (
         "0m",
         'increase(flowlog_elections_total{clean="false"}[15m]) > 0',
         "A replica that was out of sync became a leader.",
-        "Acknowledged records may be lost. Find the partition in the controller's log, and send them again.",
+        "Acknowledged records may be lost. Start the other replicas: they set aside what the leader lacks.",
+    ),
+    Alert(
+        "FlowlogRecordsSetAside",
+        "critical",
+        "0m",
+        "flowlog_set_aside_records > 0",
+        "{{ $labels.instance }} has {{ $value }} record(s) that their partition's leader lacks.",
+        "`flowlog cluster health` names the folders. Export and discard them with `flowlog log aside`.",
     ),
     Alert(
         "FlowlogLogDirOffline",

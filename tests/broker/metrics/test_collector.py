@@ -59,6 +59,15 @@ async def test_records_that_were_deleted_unread_are_counted(server, monkeypatch)
     assert dict((await server.metrics.snapshot())[name])["readers", "a"] == 4
 
 
+async def test_records_that_are_set_aside_are_counted_until_their_folder_is_removed(server):
+    directory, log = server.node.directory, server.node.partitions.find("a", 0).log
+    log.truncate_to(5, directory.keeper(log, is_reported=False))
+    log.truncate_to(2, directory.keeper(log, is_reported=True))
+    assert (await server.metrics.snapshot())["flowlog_set_aside_records"] == [((), 3)]
+    directory.files.remove_dir(directory.aside()[1].path)
+    assert (await server.metrics.snapshot())["flowlog_set_aside_records"] == [((), 0)]
+
+
 async def test_a_snapshot_has_the_whole_catalogue_and_counts_once(server):
     for _ in range(2):
         snapshot = await server.metrics.snapshot()

@@ -302,10 +302,13 @@ def test_a_lower_minimum_commits_what_was_waiting() -> None:
 
 def test_a_replica_without_a_leader_is_kept_but_not_read() -> None:
     broker = Broker(OTHER, ME)
+    broker.write()
     for replicas in (OTHER, ME), (OTHER,):
         broker.apply(PartitionChangeRecord(0, CLICKS, leader=-1, replicas=replicas))
-        assert broker.has_log
+        held = [aside.end_offset for aside in broker.directories.aside()]
+        assert (broker.has_log, held) == ((True, []) if ME in replicas else (False, [1]))
         with pytest.raises(KafkaError):
             broker.partitions.follower_replica("clicks", None, 0)
     broker.apply(RemoveTopicRecord(CLICKS))
     assert not broker.has_log
+    assert broker.directories.aside() == []

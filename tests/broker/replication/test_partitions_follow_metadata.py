@@ -265,8 +265,7 @@ class PartitionsOfABroker(RuleBasedStateMachine):
             for partition in topic.partitions:
                 key = topic.topic_id, partition.index
                 if ME not in partition.replicas:
-                    if partition.leader != NO_LEADER:  # Else nobody else has the records yet.
-                        self.written.pop(key, None)
+                    self.written.pop(key, None)
                     continue
                 self.written.setdefault(key, 0)
                 (led if self.leads(partition) else followed)[key] = topic, partition

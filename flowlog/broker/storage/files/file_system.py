@@ -124,6 +124,10 @@ class FileSystem(Protocol):
         """Rename within one directory, replacing a file of the new name."""
         ...
 
+    def link(self, path: str, new: str) -> None:
+        """Give a file a second name, in any directory of its file system. Some cannot."""
+        ...
+
     def remove(self, path: str) -> None:
         """Remove a file; FileNotFoundError if it is gone already."""
         ...

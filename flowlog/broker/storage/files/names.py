@@ -50,6 +50,8 @@ def parse(name: str) -> tuple[int, str] | None:
 
 DELETED_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
+HELD_SUFFIX: Final = "-held"
+ASIDE_SUFFIX: Final = "-aside"
 PARTITION_MAX: Final = 2**31 - 1
 _CURRENT_NAME: Final = re.compile(
     r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})-(0|[1-9][0-9]{0,9})"
@@ -87,6 +89,11 @@ def stray_name(name: str, attempt: int) -> str:
 def parse_stray_name(name: str) -> tuple[uuid.UUID, int] | None:
     """The topic id and partition of a name made by `stray_name`, None for any other."""
     return _parse_suffixed(name, STRAY_SUFFIX)
+
+
+def parse_aside_name(name: str) -> tuple[uuid.UUID, int] | None:
+    """The topic id and partition of a folder with set-aside records, None for any other."""
+    return _parse_suffixed(name, ASIDE_SUFFIX) or _parse_suffixed(name, HELD_SUFFIX)
 
 
 def _parse_suffixed(name: str, suffix: str) -> tuple[uuid.UUID, int] | None:

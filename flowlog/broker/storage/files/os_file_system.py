@@ -263,6 +263,9 @@ class OsFiles:
         with _freed_in_background(new):
             os.replace(old, new)
 
+    def link(self, path: str, new: str) -> None:
+        os.link(path, new)
+
     def remove(self, path: str) -> None:
         with _freed_in_background(path):
             os.unlink(path)

@@ -14,6 +14,7 @@ from flowlog.broker.storage.files.file_system import TEMPORARY_SUFFIX, DirEntry
 from flowlog.broker.storage.files.names import (
     is_deleted_name,
     parse,
+    parse_aside_name,
     parse_directory_name,
     parse_stray_name,
 )
@@ -140,7 +141,7 @@ class DirectoryCheck:
                     "is a log that is not served: its topic is not known. The broker creates the"
                     f" topic when it starts with -X {RESTORE}=true",
                 )
-            elif key is None and not is_deleted_name(entry.name):
+            elif key is None and not (is_deleted_name(entry.name) or parse_aside_name(entry.name)):
                 yield Finding(path, None, "is not a partition folder")
             elif key is not None and self._is_unknown_topic(key[0]):
                 yield Finding(path, None, "belongs to no topic in the metadata log")

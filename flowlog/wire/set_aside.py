@@ -1,0 +1,33 @@
+"""The tagged field of DescribeLogDirs that lists a data directory's set-aside records, as JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from .primitives import ProtocolError
+
+
+class SetAside(NamedTuple):
+    """Offsets that a partition's leader lacks, and the name of the folder that has them."""
+
+    topic: str
+    partition: int
+    start_offset: int
+    end_offset: int
+    folder: str
+
+
+def encode_set_aside(rows: Sequence[SetAside]) -> bytes:
+    """Empty without rows, so that the field is not sent."""
+    return msgspec.json.encode(rows) if rows else b""
+
+
+def decode_set_aside(data: bytes) -> list[SetAside]:
+    """Raises ProtocolError."""
+    try:
+        return msgspec.json.decode(data, type=list[SetAside]) if data else []
+    except msgspec.DecodeError as error:
+        raise ProtocolError(f"set_aside: {error}") from None
