@@ -1,0 +1,94 @@
+"""The native batch codec, built from `native_source`. Import it through `flowlog.records.native`.
+
+`header` is a batch's first 61 bytes, or more; `body` its records, uncompressed. The caller verifies
+the checksum. Malformed records raise `ValueError`, and leave no partial result.
+"""
+
+from collections.abc import Iterable
+from typing import Any, TypedDict, final
+
+from typing_extensions import Buffer
+
+@final
+class Message:
+    """A record that was read, with the methods of confluent-kafka's `Message`."""
+
+    def topic(self) -> str: ...
+    def partition(self) -> int: ...
+    def offset(self) -> int: ...
+    def key(self) -> bytes | None: ...
+    def value(self) -> bytes | None: ...
+    def set_value(self, value: bytes | None, /) -> None: ...
+    def timestamp(self) -> tuple[int, int]:
+        """The type (1: create time, 2: log append time) and milliseconds."""
+    def headers(self) -> list[tuple[str, bytes | None]] | None:
+        """A new list, or None. Bytes of a name that are not UTF-8 become U+FFFD, as in Java."""
+    def error(self) -> None: ...
+
+def read_messages(
+    header: Buffer,
+    body: Buffer,
+    topic: str,
+    partition: int,
+    first_offset: int,
+    out: list[Any],
+    /,
+) -> None:
+    """Append the records at or after `first_offset` to `out`."""
+
+def check_records(header: Buffer, body: Buffer, /) -> tuple[int, int, int]:
+    """Check a producer's records, whose offset deltas count from 0.
+
+    Returns the lowest and highest create time, and the number of records without a key.
+    """
+
+@final
+class Batcher:
+    """Collects the rows for one topic as the bodies of batches."""
+
+    def __init__(self, partition_count: int, batch_bytes: int, /) -> None:
+        """`batch_bytes` includes the header. A larger row gets a batch of its own."""
+    @property
+    def size_bytes(self) -> int:
+        """Of the bodies that are not taken yet."""
+    def add(
+        self, rows: Iterable[tuple[Any, ...]], partition: int, keyless_partition: int, /
+    ) -> list[tuple[Exception, Any]]:
+        """Add rows of key, value, timestamp in ms and, optionally, headers. More is ignored.
+
+        With `partition` -1, murmur2 of the key decides. Keys and values are bytes, str or None;
+        headers are pairs or a dict. Returns the rows that are not, each with its error.
+        """
+    def take(self, everything: bool, /) -> list[tuple[int, int, int, int, bytes]]:
+        """The full batches, or all: partition, count, first and highest timestamp, body.
+
+        The batches of a partition are in order.
+        """
+
+class ColumnBuffers(TypedDict):
+    """Each triple is the validity, offsets and data of an Arrow `large_binary` array."""
+
+    count: int
+    offsets: bytes
+    """int64, as are the timestamps in ms."""
+    timestamps: bytes
+    keys: tuple[bytes, bytes, bytes]
+    values: tuple[bytes, bytes, bytes]
+    header_lists: bytes
+    """The offsets of an Arrow `large_list` over the next two."""
+    header_count: int
+    header_names: tuple[bytes, bytes, bytes]
+    header_values: tuple[bytes, bytes, bytes]
+
+@final
+class Columns:
+    """Collects records as Arrow's buffers, without an object for each."""
+
+    def __len__(self) -> int: ...
+    @property
+    def size_bytes(self) -> int:
+        """Of the keys, values and headers that are not taken yet."""
+    def add(self, header: Buffer, body: Buffer, first_offset: int, end_offset: int, /) -> None:
+        """Add the records from `first_offset` to before `end_offset`."""
+    def take(self) -> ColumnBuffers:
+        """Everything since the last call."""

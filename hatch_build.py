@@ -1,0 +1,60 @@
+"""Compiles the native batch codec for a wheel or an editable install.
+
+Without a compiler the build goes on, and makes a wheel of plain Python.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+SOURCES = "flowlog/records/native_source"
+MODULE = "flowlog/records/_native.abi3.so"
+
+
+def compile_codec(root: Path, target: Path) -> None:
+    """Raises OSError or CalledProcessError."""
+    link = ["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared"]
+    command = [
+        *shlex.split(os.environ.get("CC") or "cc"),
+        *("-O2", "-fPIC", "-fvisibility=hidden", "-DPy_LIMITED_API=0x030B0000", *link),
+        *shlex.split(os.environ.get("CFLAGS", "")),
+        *("-I", sysconfig.get_path("include"), "-o", str(target)),
+        *map(str, sorted((root / SOURCES).glob("*.c"))),
+    ]
+    subprocess.run(command, check=True)
+
+
+class NativeCodec(BuildHookInterface):
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        self._folder = tempfile.TemporaryDirectory()
+        root, built = Path(self.root), Path(self._folder.name, "codec.so")
+        if version == "editable":
+            (root / MODULE).unlink(missing_ok=True)
+        try:
+            compile_codec(root, built)
+        except (OSError, subprocess.CalledProcessError) as error:
+            self.app.display_warning(f"no native codec, so workers will use librdkafka: {error}")
+            return
+        if version == "editable":
+            shutil.copy(built, root / MODULE)
+            return
+        from packaging.tags import platform_tags  # a dependency of hatchling
+
+        # Only a tool such as auditwheel may promise that a wheel runs on other Linux systems.
+        platform = next(one for one in platform_tags() if not one.startswith(("many", "musl")))
+        build_data["force_include"][str(built)] = MODULE
+        build_data["pure_python"] = False
+        build_data["tag"] = f"cp311-abi3-{platform}"
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._folder.cleanup()

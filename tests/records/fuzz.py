@@ -1,0 +1,162 @@
+"""Gives damaged batches to the native codec and the Python codec, and compares them.
+
+    python -m tests.records.fuzz --rounds 1000000
+
+The command builds the codec with AddressSanitizer and UndefinedBehaviorSanitizer, which needs gcc.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ctypes
+import importlib.util
+import os
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+from flowlog.records import native
+from flowlog.records.batch import (
+    HEADER_BYTES,
+    LENGTH_PREFIX_BYTES,
+    CorruptBatchError,
+    RecordBatchView,
+)
+from flowlog.records.builder import build_batch
+from flowlog.records.record import Record, iter_records
+
+codec = native.codec
+EDGES = (b"\0", b"\1", b"\2", b"\3", b"\x7f", b"\x80", b"\xfe\xff\xff\xff\x0f", b"\xff" * 9 + b"\1")
+HEADER_FIELDS = (*range(23, 27), *range(57, 61))
+"""The bytes of the last offset delta and of the record count."""
+
+
+def exactly(data: bytes):
+    """A copy with nothing after it: `bytes` ends with a zero, which would hide a read past its end."""
+    return (ctypes.c_char * len(data)).from_buffer_copy(data)
+
+
+def natively_read(batch: bytes, first_offset: int = 0) -> list[Record]:
+    found = ["earlier"]
+    try:
+        codec.read_messages(batch, exactly(batch[HEADER_BYTES:]), "t", 0, first_offset, found)
+    except ValueError:
+        assert found == ["earlier"]
+        raise
+    return [
+        Record(one.key(), one.value(), tuple(one.headers() or ()), one.timestamp()[1], one.offset())
+        for one in found[1:]
+    ]
+
+
+def check_batch(batch: bytes) -> bool:
+    """Whether the batch is well formed. All functions of both codecs must agree."""
+    view, body, columns = RecordBatchView(batch), exactly(batch[HEADER_BYTES:]), codec.Columns()
+    found = checked = None
+    with suppress(ValueError):
+        found = natively_read(batch)
+    with suppress(ValueError):
+        columns.add(batch, body, 0, 2**63 - 1)
+    with suppress(ValueError):
+        checked = codec.check_records(batch, body)
+    assert columns.take()["count"] == len(found or ())
+    try:
+        expected = list(iter_records(view, max_decompressed_bytes=1 << 20))
+    except CorruptBatchError as error:
+        expected, problem = None, str(error)
+    if expected is None:
+        assert "UTF-8" in problem or found is checked is None  # Natively, such a name is read.
+        return False
+    if view.record_count == 0 or any(abs(one.timestamp_ms) >= 2**63 for one in expected):
+        return False  # Python reads neither the body of an empty batch, nor numbers that overflow.
+    assert found == expected
+    is_dense = [one.offset - view.base_offset for one in found] == list(range(len(found)))
+    assert (checked is not None) == is_dense
+    if is_dense and not view.is_log_append_time:
+        times = [one.timestamp_ms for one in found]
+        assert checked == (min(times), max(times), sum(one.key is None for one in found))
+    batcher = codec.Batcher(1, 1 << 30)
+    batcher.add([(one.key, one.value, one.timestamp_ms, one.headers) for one in found], -1, 0)
+    if len(batches := batcher.take(True)) == 1:
+        assert batches[0][4] == build_batch(found)[HEADER_BYTES:]
+    return True
+
+
+def some_batch(random: Random) -> bytes:
+    def field() -> bytes | None:
+        return random.choice([None, b"", random.randbytes(random.choice([1, 5, 63, 64, 200]))])
+
+    def record() -> Record:
+        headers = tuple(("é" * random.randrange(3), field()) for _ in range(random.randrange(3)))
+        return Record(field(), field(), headers, random.getrandbits(random.choice([3, 41, 62])))
+
+    return build_batch([record() for _ in range(random.randint(1, 5))], base_offset=2**40)
+
+
+def damaged(batch: bytes, random: Random) -> bytes:
+    data = bytearray(batch)
+    for _ in range(random.randint(1, 3)):
+        at = random.randint(HEADER_BYTES, len(data))
+        piece = random.choice([random.randbytes(1), *EDGES])
+        match random.randrange(8):
+            case 0:
+                data[random.choice(HEADER_FIELDS)] = piece[0]
+            case 1:
+                del data[at:]
+            case 2:
+                data[at : at + random.randrange(3)] = piece
+            case _:
+                data[at : at + len(piece)] = piece
+    data[8:12] = (len(data) - LENGTH_PREFIX_BYTES).to_bytes(4)
+    return bytes(data)
+
+
+def fuzz(*, seed: int, rounds: int) -> tuple[int, int]:
+    """How many batches were accepted, and how many refused."""
+    random, accepted = Random(seed), 0
+    for _ in range(rounds):
+        batch = damaged(some_batch(random), random)
+        try:
+            accepted += check_batch(batch)
+        except AssertionError as error:
+            error.add_note(f"the batch: {batch.hex()}")
+            raise
+    return accepted, rounds - accepted
+
+
+def run_sanitized(arguments: list[str]) -> subprocess.CompletedProcess:
+    """Run this module on a build of the codec that has the sanitizers."""
+    sources = Path(native.__file__).with_name("native_source").glob("*.c")
+    library = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
+    with tempfile.TemporaryDirectory() as folder:
+        built = f"{folder}/_native.abi3.so"
+        flags = "-g -O1 -Wall -Wextra -Werror -shared -fPIC -DPy_LIMITED_API=0x030B0000"
+        flags += " -fsanitize=address,undefined -fno-sanitize-recover=all"
+        include = sysconfig.get_path("include")
+        subprocess.run(["gcc", *flags.split(), "-I", include, "-o", built, *sources], check=True)
+        own = {"LD_PRELOAD": library, "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": "detect_leaks=0"}
+        command = [sys.executable, "-m", "tests.records.fuzz", "--built", built, *arguments]
+        return subprocess.run(command, env=os.environ | own, check=False)
+
+
+def main() -> None:
+    global codec
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=100_000)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--built", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if not options.built:
+        sys.exit(run_sanitized(sys.argv[1:]).returncode)
+    spec = importlib.util.spec_from_file_location("_native", options.built)
+    codec = importlib.util.module_from_spec(spec)
+    accepted, refused = fuzz(seed=options.seed, rounds=options.rounds)
+    print(f"both codecs accepted {accepted} batches, and refused {refused}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,160 @@
+"""The native codec reads and writes what the Python codec does."""
+
+from __future__ import annotations
+
+import sys
+import tracemalloc
+from dataclasses import replace
+
+import pyarrow as pa
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flowlog.records.batch import HEADER_BYTES
+from flowlog.records.builder import build_batch
+from flowlog.records.native import codec
+from flowlog.records.record import Record
+from flowlog.streams.runtime.kafka.partitioner import partition_of
+from tests.records.fuzz import check_batch, fuzz, natively_read, run_sanitized
+from tests.records.test_record_scan import RECORD_LISTS
+
+
+def rows_of(records):
+    return [(one.key, one.value, one.timestamp_ms, one.headers, "ignored") for one in records]
+
+
+def body_of(records) -> bytes:
+    return build_batch(records)[HEADER_BYTES:]
+
+
+def binary(count, buffers):
+    return pa.Array.from_buffers(pa.large_binary(), count, [*map(pa.py_buffer, buffers)])
+
+
+def records_in(taken) -> list[Record]:
+    count, header_count = taken["count"], taken["header_count"]
+    keys, values = (binary(count, taken[name]) for name in ("keys", "values"))
+    names, marks = (binary(header_count, taken[name]) for name in ("header_names", "header_values"))
+    for array in keys, values, names, marks:
+        array.validate(full=True)
+    pairs = list(zip(map(bytes.decode, names.to_pylist()), marks.to_pylist(), strict=True))
+    ends, times, offsets = (
+        memoryview(taken[name]).cast("q") for name in ("header_lists", "timestamps", "offsets")
+    )
+    headers = [tuple(pairs[ends[at] : ends[at + 1]]) for at in range(count)]
+    return list(map(Record, keys.to_pylist(), values.to_pylist(), headers, times, offsets))
+
+
+@given(RECORD_LISTS, st.integers(0, 2**50), st.integers(0, 80), st.booleans())
+def test_messages_are_the_records_from_an_offset_on(records, base, skipped, is_append_time) -> None:
+    batch = build_batch(records, base_offset=base, is_log_append_time=is_append_time)
+    check_batch(batch)
+    assert natively_read(batch, base + skipped) == natively_read(batch)[skipped:]
+    messages = []
+    codec.read_messages(batch, batch[HEADER_BYTES:], "orders", 3, 0, messages)
+    first = messages[0]
+    assert (first.topic(), first.partition(), first.error()) == ("orders", 3, None)
+    assert first.timestamp()[0] == 1 + is_append_time
+    assert first.headers() == (list(records[0].headers) or None)
+
+
+@given(st.lists(RECORD_LISTS, max_size=4), st.integers(0, 30), st.integers(0, 200))
+def test_columns_hold_the_records_of_a_range_and_nothing_of_a_malformed_batch(lists, first, end):
+    columns, expected, base = codec.Columns(), [], 0
+    for records in lists:
+        batch = build_batch(records, base_offset=base)
+        with pytest.raises(ValueError, match="bytes after the last record"):
+            columns.add(batch, body_of([Record(b"k", b"v")] * len(records)) + b"\0", 0, 2**62)
+        columns.add(batch, batch[HEADER_BYTES:], first, end)
+        expected += [replace(one, offset=base + at) for at, one in enumerate(records)]
+        base += len(records)
+    assert len(columns) == len(expected[first:end])
+    assert records_in(columns.take()) == expected[first:end]
+    assert (len(columns), columns.size_bytes, records_in(columns.take())) == (0, 0, [])
+
+
+@given(RECORD_LISTS, st.integers(1, 5), st.integers(1, 2_000), st.integers(0, 70))
+def test_batches_are_full_in_order_and_in_the_partition_of_their_key(records, count, limit, cut):
+    batcher, last = codec.Batcher(count, limit), count - 1
+    assert batcher.add(rows_of(records[:cut]), -1, last) == []
+    batches = batcher.take(False)
+    assert batcher.add(iter(rows_of(records[cut:])), -1, last) == []
+    size_bytes, rest = batcher.size_bytes, batcher.take(True)
+    assert (size_bytes, batcher.size_bytes) == (sum(len(batch[4]) for batch in rest), 0)
+    left = {number: [] for number in range(count)}
+    for one in records:
+        left[last if one.key is None else partition_of(one.key, count)].append(one)
+    for number, record_count, first_ms, max_ms, body in batches + rest:
+        own, left[number] = left[number][:record_count], left[number][record_count:]
+        assert body == body_of(own)
+        assert (first_ms, max_ms) == (own[0].timestamp_ms, max(one.timestamp_ms for one in own))
+        assert record_count == 1 or HEADER_BYTES + len(body) <= limit
+        assert not left[number] or len(build_batch([*own, left[number][0]])) > limit
+    assert not any(left.values())
+
+
+def test_text_and_a_dict_of_headers_are_taken_as_librdkafka_takes_them() -> None:
+    batcher = codec.Batcher(2, 1000)
+    assert batcher.add([("é", "v", 5, {"a": "b", "c": None})], 1, 0) == []
+    record = Record("é".encode(), b"v", (("a", b"b"), ("c", None)), 5)
+    assert batcher.take(True) == [(1, 1, 5, 5, body_of([record]))]
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        (1, b"", 0),
+        (b"", bytearray(), 0),
+        (b"", "\ud800", 0),
+        (b"", b"", 1.5),
+        (b"", b"", 2**63),
+        (b"", b"", 0, [("a", b""), (None, b"")]),
+        (b"", b"", 0, ["ab"]),
+        (b"", b"", 0, 7),
+        (b"", b""),
+        [b"", b"", 0],
+    ],
+    ids=ascii,
+)
+def test_a_row_of_the_wrong_types_is_returned_and_the_others_are_written(row) -> None:
+    batcher = codec.Batcher(1, 1000)
+    [(error, refused)] = batcher.add([(b"a", None, 1), row, (b"b", None, 2)], 0, 0)
+    assert isinstance(error, TypeError | ValueError | OverflowError)
+    assert refused is row
+    expected = [Record(b"a", None, (), 1), Record(b"b", None, (), 2)]
+    assert batcher.take(True) == [(0, 2, 1, 2, body_of(expected))]
+
+
+def test_times_too_far_apart_for_one_batch_go_into_two() -> None:
+    batcher = codec.Batcher(1, 1000)
+    batcher.add([(None, None, -(2**63)), (None, None, 2**63 - 1)], 0, 0)
+    assert [batch[1:3] for batch in batcher.take(True)] == [(1, -(2**63)), (1, 2**63 - 1)]
+
+
+@pytest.mark.parametrize(("partition", "keyless"), [(2, 0), (-2, 0), (-1, 2), (-1, -1)])
+def test_a_partition_that_the_topic_lacks_is_an_error(partition, keyless) -> None:
+    with pytest.raises(IndexError, match="among 2"):
+        codec.Batcher(2, 1000).add([(None, b"", 0)], partition, keyless)
+
+
+def test_damaged_batches_are_judged_as_the_python_codec_judges_them() -> None:
+    accepted, refused = fuzz(seed=1, rounds=2_000)
+    assert min(accepted, refused) > 200
+
+
+def test_nothing_leaks() -> None:
+    tracemalloc.start()
+    try:
+        fuzz(seed=2, rounds=300)
+        before, _ = tracemalloc.get_traced_memory()
+        fuzz(seed=2, rounds=300)
+        assert tracemalloc.get_traced_memory()[0] - before < 5_000
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(sys.platform != "linux", reason="it preloads gcc's sanitizer")
+def test_the_sanitizers_find_nothing() -> None:
+    assert run_sanitized(["--rounds", "5000"]).returncode == 0
