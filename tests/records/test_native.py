@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import tracemalloc
 from dataclasses import replace
@@ -147,8 +148,10 @@ def test_nothing_leaks() -> None:
     tracemalloc.start()
     try:
         fuzz(seed=2, rounds=300)
+        gc.collect()  # ctypes makes a class for each size of array.
         before, _ = tracemalloc.get_traced_memory()
         fuzz(seed=2, rounds=300)
+        gc.collect()
         assert tracemalloc.get_traced_memory()[0] - before < 5_000
     finally:
         tracemalloc.stop()
