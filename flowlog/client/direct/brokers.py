@@ -102,6 +102,7 @@ class Brokers:
         """Grows with each Metadata response."""
         self._dialer = Dialer(settings, timeout_s=timeout_s)
         self.timeout_s = self._dialer.timeout_s
+        self.response_bytes_max = self._dialer.response_bytes_max
         self._bootstrap = settings.addresses()
         self._creates_topics = creates_topics
         age_ms = settings.number("metadata.max.age.ms", METADATA_AGE_MS)

@@ -41,7 +41,17 @@ _SECURITY: Final[Honoured] = {
     "sasl.oauthbearer.client.credentials.client.id": None,
     "sasl.oauthbearer.client.credentials.client.secret": None,
 }
-_FETCHING: Final[Honoured] = {}
+_FETCHING: Final[Honoured] = {
+    "auto.offset.reset": ("earliest", "smallest", "beginning", "latest", "largest", "end"),
+    "isolation.level": ("read_committed",),
+    "check.crcs": _TRUE,
+    "fetch.wait.max.ms": range(1, 300_001),
+    "fetch.max.bytes": range(1, 2**31 - 2**21),
+    "max.partition.fetch.bytes": range(1, 1_000_000_001),
+    "fetch.message.max.bytes": range(1, 1_000_000_001),
+    "queued.max.messages.kbytes": range(1, 2_097_152),
+    "fetch.error.backoff.ms": range(1, 300_001),
+}
 
 _PRODUCING: Final[Honoured] = {}
 

@@ -1,0 +1,388 @@
+"""`Fetching`: keeps the cursors of a `Fetcher` filled, by Fetch and ListOffsets requests.
+
+Each leader has two connections, with one request on each. Partitions that are read to their end
+share a fetch that the broker parks until records arrive. All others use the quick connection, so a
+backlog, a seek or a resume never waits behind that one. There are no fetch sessions.
+
+A fetch names the epoch of the last batch, so that the leader reports a truncated log (KIP-595).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final, Literal
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
+from flowlog.client.permissions import Permission
+from flowlog.client.wire_client import check
+from flowlog.records.committed import read_committed
+from flowlog.wire import messages
+
+from .brokers import Brokers
+from .cursor import NO_EPOCH, Cursor, TopicPart
+from .link import Pending
+
+FETCH: Final = 1
+LIST_OFFSETS: Final = 2
+READ_COMMITTED: Final = 1
+BEGINNING: Final = -2
+END: Final = -1
+QUICK: Final = "quick fetch"
+PARKED: Final = "parked fetch"
+LINGER_MS: Final = 10
+"""How long a quick fetch waits for partitions that reached their end while the other was parked."""
+OVERDUE_S: Final = 0.5
+"""After this silence, and again and again, the metadata may name a new leader."""
+MISSING_S: Final = 10.0
+"""Brokers learn of a new topic one by one, so it counts as missing only after this time."""
+SHARE_MIN_BYTES: Final = 64 * 1024
+_FIRST_TOPIC_ID_VERSION: Final = 13
+_WHILE_MOVING: Final = frozenset(
+    {
+        ErrorCode.not_leader_or_follower,
+        ErrorCode.leader_not_available,
+        ErrorCode.replica_not_available,
+        ErrorCode.offset_not_available,
+        ErrorCode.fenced_leader_epoch,
+        ErrorCode.unknown_leader_epoch,
+        ErrorCode.unknown_topic_or_partition,
+        ErrorCode.unknown_topic_id,
+        ErrorCode.inconsistent_topic_id,
+        ErrorCode.kafka_storage_error,
+        ErrorCode.request_timed_out,
+    }
+)
+
+Cause = Literal["out of range", "truncated", "recreated"]
+
+
+@dataclass(frozen=True, slots=True)
+class Jump:
+    """Reading could not go on at `offset`, and goes on at `new_offset`."""
+
+    part: TopicPart
+    offset: int
+    new_offset: int
+    cause: Cause
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """`buffer_bytes` is divided among the partitions. Each is fetched while it holds less than its
+    share, so twice that, and one oversized batch for each, bounds the memory."""
+
+    wait_ms: int
+    response_bytes: int
+    partition_bytes: int
+    buffer_bytes: int
+    backoff_s: float
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    node_id: int
+    cursors: Sequence[Cursor]
+    pending: Pending
+    wait_ms: int
+
+
+class Fetching:
+    """`reset`: where to go on after an offset that is out of range; None makes that an error."""
+
+    def __init__(
+        self,
+        brokers: Brokers,
+        cursors: Mapping[TopicPart, Cursor],
+        limits: Limits,
+        reset: int | None,
+    ) -> None:
+        self.jumps: list[Jump] = []
+        self.errors: list[ClientError] = []
+        """Those that may pass. The owner empties both lists."""
+        self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset
+        self._requests: dict[tuple[int, str], _Request] = {}
+        self._metadata_count = 0
+        self._next_refresh_s = -inf
+
+    def receive(self) -> None:
+        """Hand the responses that have arrived to their cursors."""
+        now_s = time.monotonic()
+        for lane, request in list(self._requests.items()):
+            if request.pending.is_done:
+                del self._requests[lane]
+                self._finish(request, now_s)
+        if self._metadata_count != self._brokers.metadata_count:
+            self._metadata_count = self._brokers.metadata_count
+            self._follow_metadata(now_s)
+
+    def send(self) -> float:
+        """Send the requests that are due; return when to call it again at the latest."""
+        now_s, next_s = time.monotonic(), inf
+        share = max(SHARE_MIN_BYTES, self._limits.buffer_bytes // max(1, len(self._cursors)))
+        share = min(share, self._limits.partition_bytes)
+        by_node: dict[int, list[Cursor]] = {}
+        for cursor in self._cursors.values():
+            if cursor.is_paused or cursor.error or cursor.buffered_bytes >= share:
+                cursor.expected_s = inf
+                continue
+            if cursor.request is None:
+                cursor.expected_s = min(cursor.expected_s, now_s + self._limits.wait_ms / 1000)
+                if now_s < cursor.retry_s:
+                    next_s = min(next_s, cursor.retry_s)
+                elif (node_id := self._leader_of(cursor, now_s)) is not None:
+                    by_node.setdefault(node_id, []).append(cursor)
+            if now_s >= max(cursor.expected_s + OVERDUE_S, self._next_refresh_s):
+                self._next_refresh_s = now_s + OVERDUE_S
+                self._brokers.refresh()
+        for node_id, cursors in by_node.items():
+            self._send_to(node_id, cursors, share)
+        if any(request.pending.is_done for request in self._requests.values()):
+            return now_s
+        return min(next_s, now_s + OVERDUE_S)
+
+    def hurry(self, cursor: Cursor) -> None:
+        """Have a partition's next response come without waiting for records."""
+        cursor.is_caught_up = False
+        if isinstance(cursor.request, _Request) and cursor.request.wait_ms > LINGER_MS:
+            cursor.request = None
+
+    # Metadata
+
+    def _leader_of(self, cursor: Cursor, now_s: float) -> int | None:
+        name, number = cursor.part
+        topic, leader = self._brokers.topic(name), self._brokers.leader(cursor.part)
+        if topic is None:
+            return None
+        if number in topic.leaders:
+            cursor.missing_s = inf
+            if cursor.topic_id is None:
+                cursor.topic_id = topic.topic_id
+            elif topic.topic_id not in (None, cursor.topic_id):
+                cursor.topic_id, cursor.high_watermark = topic.topic_id, -1
+                if cursor.position >= 0:
+                    self._jump(cursor, 0, "recreated")
+        elif topic.error and topic.error not in _WHILE_MOVING:
+            self._refuse(cursor, topic.error, now_s)
+        elif now_s > cursor.missing_s + MISSING_S:
+            cursor.missing_s = now_s
+            text = f"cannot read {name}-{number}: the cluster has no such topic or partition"
+            self.errors.append(ClientError(text, code=TOPIC_NOT_FOUND))
+        else:
+            cursor.missing_s = min(cursor.missing_s, now_s)
+        return leader.node_id if leader else None
+
+    def _follow_metadata(self, now_s: float) -> None:
+        """Stop waiting for a former leader, which may be silent."""
+        for request in self._requests.values():
+            for cursor in self._waiting_for(request):
+                leader = self._brokers.leader(cursor.part)
+                if leader is not None and leader.node_id != request.node_id:
+                    cursor.request, cursor.is_caught_up, cursor.retry_s = None, False, now_s
+
+    # Requests
+
+    def _send_to(self, node_id: int, cursors: list[Cursor], share: int) -> None:
+        quick = self._requests.get((node_id, QUICK))
+        is_lingering = quick is not None and quick.wait_ms > 0  # Wait for it, and park them all.
+        caught_up = [cursor for cursor in cursors if cursor.is_caught_up]
+        if caught_up and not is_lingering and (node_id, PARKED) not in self._requests:
+            self._fetch(node_id, PARKED, caught_up, self._limits.wait_ms, share)
+            cursors = [cursor for cursor in cursors if not cursor.is_caught_up]
+        if quick is not None or not cursors:
+            return
+        if unplaced := [cursor for cursor in cursors if cursor.fetch_offset < 0]:
+            self._list_offsets(node_id, unplaced)
+        else:
+            is_idle = all(cursor.is_caught_up for cursor in cursors)
+            self._fetch(node_id, QUICK, cursors, LINGER_MS if is_idle else 0, share)
+
+    def _fetch(
+        self, node_id: int, lane: str, cursors: list[Cursor], wait_ms: int, share: int
+    ) -> None:
+        # A broker fills the response in order, and exceeds a limit only for its first batch.
+        cursors.sort(key=lambda cursor: cursor.served_s)
+        kinds, topics = messages.fetch.request, list[Any]()
+        for cursor in cursors:
+            if not topics or topics[-1].topic != cursor.part[0]:
+                rows: list[Any] = []
+                topics.append(
+                    kinds.FetchTopic(
+                        topic=cursor.part[0], topic_id=cursor.topic_id, partitions=rows
+                    )
+                )
+            rows.append(
+                kinds.FetchPartition(
+                    partition=cursor.part[1],
+                    current_leader_epoch=self._epoch_of(cursor),
+                    fetch_offset=cursor.fetch_offset,
+                    last_fetched_epoch=cursor.last_epoch,
+                    partition_max_bytes=share,
+                )
+            )
+        request = kinds.FetchRequest(
+            max_wait_ms=wait_ms,
+            min_bytes=1,
+            max_bytes=self._limits.response_bytes,
+            isolation_level=READ_COMMITTED,
+            topics=topics,
+        )
+        has_ids = all(topic.topic_id for topic in topics)
+        versions = 4, _FIRST_TOPIC_ID_VERSION if has_ids else _FIRST_TOPIC_ID_VERSION - 1
+        timeout_s = self._brokers.timeout_s + wait_ms / 1000
+        pending = self._brokers.send(
+            node_id, FETCH, versions, request, lane=lane, timeout_s=timeout_s
+        )
+        self._note(lane, _Request(node_id, cursors, pending, wait_ms))
+
+    def _list_offsets(self, node_id: int, cursors: list[Cursor]) -> None:
+        kinds = messages.list_offsets.request
+        by_topic: dict[str, list[Any]] = {}
+        for cursor in cursors:
+            row = kinds.ListOffsetsPartition(
+                partition_index=cursor.part[1],
+                current_leader_epoch=self._epoch_of(cursor),
+                timestamp=cursor.fetch_offset,
+            )
+            by_topic.setdefault(cursor.part[0], []).append(row)
+        topics = [kinds.ListOffsetsTopic(name=n, partitions=rows) for n, rows in by_topic.items()]
+        request = kinds.ListOffsetsRequest(
+            replica_id=-1, isolation_level=READ_COMMITTED, topics=topics
+        )
+        pending = self._brokers.send(node_id, LIST_OFFSETS, (2, 7), request, lane=QUICK)
+        self._note(QUICK, _Request(node_id, cursors, pending, 0))
+
+    def _epoch_of(self, cursor: Cursor) -> int:
+        leader = self._brokers.leader(cursor.part)
+        return leader.epoch if leader else NO_EPOCH
+
+    def _note(self, lane: str, request: _Request) -> None:
+        self._requests[request.node_id, lane] = request
+        for cursor in request.cursors:
+            cursor.request = request
+
+    # Responses
+
+    def _waiting_for(self, request: _Request) -> list[Cursor]:
+        return [cursor for cursor in request.cursors if cursor.request is request]
+
+    def _finish(self, request: _Request, now_s: float) -> None:
+        cursors, pending = self._waiting_for(request), request.pending
+        for cursor in cursors:  # The pause stays for those that get no proper response.
+            cursor.request, cursor.retry_s = None, now_s + self._limits.backoff_s
+        if pending.error is not None:
+            for cursor in cursors:
+                cursor.is_caught_up = False
+                if pending.error.code == "UNSUPPORTED_VERSION":
+                    cursor.error = pending.error
+        elif pending.api_key == LIST_OFFSETS:
+            by_part = {cursor.part: cursor for cursor in cursors}
+            for topic in pending.response.topics:
+                for row in topic.partitions:
+                    if found := by_part.get((topic.name, row.partition_index)):
+                        self._place(found, row, now_s)
+        elif pending.response.error_code:
+            for cursor in cursors:
+                self._refuse(cursor, pending.response.error_code, now_s)
+        else:
+            self._take_rows(cursors, pending, now_s)
+
+    def _place(self, cursor: Cursor, row: Any, now_s: float) -> None:
+        if row.error_code:
+            self._refuse(cursor, row.error_code, now_s)
+        elif row.offset >= 0:
+            if cursor.lost_offset is not None:
+                self.jumps.append(Jump(cursor.part, cursor.lost_offset, row.offset, "out of range"))
+            cursor.seek(row.offset)
+
+    def _take_rows(self, cursors: Iterable[Cursor], pending: Pending, now_s: float) -> None:
+        has_ids = pending.version >= _FIRST_TOPIC_ID_VERSION
+        by_key = {(one.topic_id if has_ids else one.part[0], one.part[1]): one for one in cursors}
+        rows = [
+            (by_key.get((topic.topic_id if has_ids else topic.topic, row.partition_index)), row)
+            for topic in pending.response.responses
+            for row in topic.partitions
+        ]
+        total_bytes = sum(len(row.records or b"") for _, row in rows)
+        is_first = True
+        for cursor, row in rows:
+            if cursor is None:
+                pass
+            elif row.error_code:
+                self._refuse(cursor, row.error_code, now_s)
+            elif row.diverging_epoch.end_offset >= 0:
+                self._truncate(cursor, row.diverging_epoch)
+            else:
+                self._take_row(cursor, row, pending.sent_s, total_bytes, is_first=is_first)
+                is_stuck = not total_bytes and row.last_stable_offset > cursor.fetch_offset
+                cursor.retry_s = now_s + LINGER_MS / 1000 if is_stuck else -inf
+            is_first = is_first and not row.records
+
+    def _take_row(
+        self, cursor: Cursor, row: Any, asked_s: float, total_bytes: int, *, is_first: bool
+    ) -> None:
+        data, offset = row.records or b"", cursor.fetch_offset
+        if 2 * len(data) < total_bytes:
+            data = bytes(data)  # A view would keep the whole response in memory.
+        aborted = [(one.producer_id, one.first_offset) for one in row.aborted_transactions or ()]
+        found = read_committed(data, offset, aborted)
+        is_stable_known = row.last_stable_offset >= 0
+        cursor.add(
+            found,
+            stable_offset=row.last_stable_offset if is_stable_known else row.high_watermark,
+            high_watermark=row.high_watermark,
+            asked_s=asked_s,
+        )
+        if found.next_offset > offset:
+            cursor.served_s = asked_s
+        elif data and is_first and not cursor.error:  # A broker never cuts that one (KIP-74).
+            cursor.error = cursor.damage("the batch is cut short", offset)
+
+    def _refuse(self, cursor: Cursor, code: ErrorCode, now_s: float) -> None:
+        cursor.is_caught_up, cursor.retry_s = False, now_s + self._limits.backoff_s
+        topic, number = cursor.part
+        if code in _WHILE_MOVING:
+            self._brokers.refresh()
+        elif code == ErrorCode.offset_out_of_range:
+            self._leave_range(cursor)
+        elif code == ErrorCode.corrupt_message:
+            cursor.error = cursor.damage("the broker reports damage", cursor.fetch_offset)
+        else:
+            try:
+                check(code, f"read {topic}-{number}", needs=[Permission("Read", "topic", topic)])
+            except ClientError as error:
+                if code == ErrorCode.topic_authorization_failed:
+                    cursor.error = error
+                else:
+                    self.errors.append(error)
+
+    def _leave_range(self, cursor: Cursor) -> None:
+        if cursor.epoch_starts:  # A leader also says so if it does not know the epoch.
+            cursor.epoch_starts, cursor.retry_s = {}, -inf
+        elif cursor.has_records:
+            pass  # They are delivered first.
+        elif self._reset is None:
+            cursor.error = ClientError(
+                f"{cursor.part[0]}-{cursor.part[1]} has no offset {cursor.position}",
+                code="OFFSET_OUT_OF_RANGE",
+                hint="the topic's retention may have deleted the records",
+            )
+        else:
+            offset = cursor.position
+            cursor.seek(self._reset)
+            cursor.lost_offset = offset
+
+    def _truncate(self, cursor: Cursor, diverging: Any) -> None:
+        common_end = cursor.common_end(diverging.epoch, diverging.end_offset)
+        if common_end >= cursor.position:
+            cursor.seek(cursor.position)  # Nothing that is gone was delivered.
+        else:
+            self._jump(cursor, common_end, "truncated")
+
+    def _jump(self, cursor: Cursor, offset: int, cause: Cause) -> None:
+        self.jumps.append(Jump(cursor.part, cursor.position, offset, cause))
+        cursor.seek(offset)
