@@ -18,6 +18,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.broker.gate.users import allow
 from tests.broker.security.secured import secured_cluster
+from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -39,6 +40,13 @@ def create(admin: AdminClient, topic: str) -> None:
     admin.create_topics([NewTopic(topic, 3, 3)], request_timeout=60)[topic].result()
 
 
+def is_in_sync(settings: dict) -> bool:
+    """Whether every partition, of internal topics too, has a leader and three in-sync replicas."""
+    topics = AdminClient(settings).list_topics(timeout=60).topics
+    partitions = [one for topic in topics.values() for one in topic.partitions.values()]
+    return bool(partitions) and all(one.leader > 0 and len(one.isrs) == 3 for one in partitions)
+
+
 def test_a_secured_cluster_serves_through_a_crash_and_a_full_restart(tmp_path, keys) -> None:
     values = sorted(bytes([number]) * 200_000 for number in range(9))
     with secured_cluster(tmp_path, keys, {"connections.max.reauth.ms": "3000"}) as cluster:
@@ -53,6 +61,8 @@ def test_a_secured_cluster_serves_through_a_crash_and_a_full_restart(tmp_path, k
             assert not [line for line in broker.lines if "login" in line or "TLS" in line]
         cluster.kill()
         cluster.start()
+        # Until the logs are compared and copied, any broker may have the only copy of a record.
+        wait_until(lambda: is_in_sync(settings), what="in sync", deadline_s=120)
         cluster.brokers[2].kill()
         assert commit_and_read(settings, "second", values) == values
 
