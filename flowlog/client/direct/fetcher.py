@@ -73,6 +73,7 @@ class Fetcher:
             buffer_bytes=1024 * settings.number("queued.max.messages.kbytes", 16 * 1024),
             backoff_s=settings.number("fetch.error.backoff.ms", 100) / 1000,
         )
+        self._backoff_s = limits.backoff_s
         self._reset = reset or (BEGINNING if settings.reads_from_start else END)
         self.brokers = Brokers(settings, timeout_s=timeout_s)
         """The caller may send its own requests there too."""
@@ -213,6 +214,7 @@ class Fetcher:
         for cursor in cursors:
             if cursor.error is not None and not cursor.has_records:
                 error, cursor.error = cursor.error, None
+                cursor.retry_s = time.monotonic() + self._backoff_s
                 raise error
 
     def _take_messages(self, limit: int, ready: list[Cursor], fetched: Fetched[Any]) -> None:

@@ -70,6 +70,14 @@ class Jump:
     new_offset: int
     cause: Cause
 
+    def __str__(self) -> str:
+        reason = {
+            "out of range": "it has no such offset",
+            "truncated": "its log was truncated",
+            "recreated": "its topic was recreated",
+        }[self.cause]
+        return f"cannot read {self.part[0]}-{self.part[1]} at offset {self.offset}: {reason}"
+
 
 @dataclass(frozen=True, slots=True)
 class Limits:
