@@ -67,14 +67,15 @@ class Decoder:
         try:
             if encoding == "msgpack":
                 return Decoded("msgpack", as_json(msgspec.msgpack.decode(data)))
-            name, schema = self._schema(schema_id := id_in(data))
+            name, schema = self.schema(schema_id := id_in(data))
             return Decoded(name, schema.to_json(data[HEAD_BYTES:]), schema_id)
         except (FlowlogError, ValueError):
             raise
         except Exception as error:  # each library has errors of its own
             raise ValueError(f"{type(error).__name__}: {error}") from error
 
-    def _schema(self, schema_id: int) -> tuple[str, Parsed]:
+    def schema(self, schema_id: int) -> tuple[str, Parsed]:
+        """The name of its format, and the schema. Raises ValueError if the registry lacks it."""
         if schema_id not in self._schemas:
             try:
                 source = self._find_schema(schema_id)

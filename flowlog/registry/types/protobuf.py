@@ -113,10 +113,14 @@ class Parsed:
             protos = protos[index].nested_type
         return self._pool.FindMessageTypeByName(".".join(names).lstrip("."))
 
-    def to_json(self, payload: bytes) -> bytes:
+    def read(self, payload: bytes) -> Any:
+        """The message. It may raise anything for other bytes."""
         indexes, start = read_indexes(payload, 0)
         kind = message_factory.GetMessageClass(self.message_at(indexes))
-        return message_json(kind.FromString(payload[start:]))
+        return kind.FromString(payload[start:])
+
+    def to_json(self, payload: bytes) -> bytes:
+        return message_json(self.read(payload))
 
     def json_encoder(self, message: str | None) -> Callable[[bytes], bytes]:
         descriptor = self.message_at([0]) if message is None else self._named(message)

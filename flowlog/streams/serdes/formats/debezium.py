@@ -23,6 +23,7 @@ from .link import AnyRegistry, Cached, writer_schema
 
 Schemas = Mapping[str, Column]
 """The columns' schemas, by name."""
+AvroReader = Callable[[bytes], tuple[Any, Schemas]]
 
 SCHEMAS_MAX: Final = 100
 
@@ -33,7 +34,7 @@ _parts: Final = partial(msgspec.json.decode, type=dict[str, msgspec.Raw])
 
 def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
     """For values. A delete is read as None."""
-    plain, load, read = json_serde(kind), loader(kind), _Reader(place, "after")
+    plain, load, read = json_serde(kind), loader(kind), _reader(place, "after")
     kinds = {field.name: field_kind(field.type) for field in fields_of(kind) or ()}
 
     def decode(data: bytes) -> Any:
@@ -61,7 +62,7 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
 
 def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -> Codec:
     """For keys: the value of one column, or a tuple of several."""
-    is_tuple, load, read = len(names) > 1, loader(kind), _Reader(place, None)
+    is_tuple, load, read = len(names) > 1, loader(kind), _reader(place, None)
     kinds = [field_kind(one) for one in (typing.get_args(kind) if is_tuple else [kind])]
 
     def encode(key: Any) -> bytes:
@@ -80,12 +81,19 @@ def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -
     return Codec(encode, decode)
 
 
-class _Reader:
+def _reader(place: Place, row: str | None) -> PayloadReader:
+    def load(registry: AnyRegistry, schema_id: int) -> AvroReader:
+        return avro_reader(row, writer_schema(registry, schema_id, "AVRO"))
+
+    return PayloadReader(Cached(place.link, load), row)
+
+
+class PayloadReader:
     """Reads a payload, and the schemas of the columns in it, or in its field `row`."""
 
-    def __init__(self, place: Place, row: str | None) -> None:
+    def __init__(self, avro: Callable[[int], AvroReader], row: str | None) -> None:
         self._row = row
-        self._avro = Cached(place.link, partial(_avro_reader, row))
+        self._avro = avro
         self._schemas: dict[bytes, Schemas] = {}
 
     def __call__(self, data: bytes) -> tuple[dict[str, Any] | None, Schemas]:
@@ -111,10 +119,8 @@ def _connect_fields(schema: Any) -> Schemas:
     return {field["field"]: field for field in (schema or {}).get("fields", ())}
 
 
-def _avro_reader(
-    row: str | None, registry: AnyRegistry, schema_id: int
-) -> Callable[[bytes], tuple[Any, Schemas]]:
-    parsed = writer_schema(registry, schema_id, "AVRO")
+def avro_reader(row: str | None, parsed: Any) -> AvroReader:
+    """What `PayloadReader` needs for the records of one Avro schema."""
 
     def column(schema: Any) -> dict[str, Any]:
         branches = schema if isinstance(schema, list) else [schema]
