@@ -1,0 +1,95 @@
+"""What topics and tables have in common when they are read as columns."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Generator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import pyarrow as pa
+
+from flowlog.client.offsets import OffsetRange
+from flowlog.errors import FlowlogError
+
+TIME: Final = pa.timestamp("us", "UTC")
+
+Batches = Generator[Any, None, None]
+"""Of `pyarrow.RecordBatch`. Close it to release its connections."""
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Which records to read. Times are in ms since 1970; `until_ms` is exclusive.
+
+    offsets: by partition number; the other partitions are left out.
+    """
+
+    offsets: Mapping[int, OffsetRange] | None = None
+    since_ms: int | None = None
+    until_ms: int | None = None
+
+
+EVERYTHING: Final = Selection()
+
+
+@dataclass(slots=True)
+class Watch:
+    """How a reader is observed and stopped.
+
+    check: called at least every 100 ms or so while it reads, from any thread. What it raises ends the read.
+    total_count: offsets and rows that the scans so far are to read; `read_count` of them are done.
+    """
+
+    check: Callable[[], None] = lambda: None
+    read_count: int = 0
+    total_count: int = 0
+    warnings: dict[str, str] = field(default_factory=dict)
+    """By subject, so that a later one replaces an earlier one."""
+
+
+class ColumnsChangedError(FlowlogError):
+    """A record does not fit the columns. `learn()` reads on and widens them; then scan again."""
+
+    def __init__(self, message: str, learn: Callable[[], None]) -> None:
+        super().__init__(message, code="COLUMNS_CHANGED")
+        self.learn = learn
+
+
+class Source(ABC):
+    """A topic or a table as of one moment. Every scan gives the same rows."""
+
+    name: str
+
+    @property
+    @abstractmethod
+    def schema(self) -> Any:
+        """The values' columns, then those of the record. See `layout.is_json` for nested text."""
+
+    @abstractmethod
+    def scan(
+        self,
+        columns: Sequence[str] | None = None,
+        selection: Selection = EVERYTHING,
+        *,
+        finds_new_fields: bool = True,
+    ) -> Batches:
+        """Batches with these columns, or all. Those of one partition are in order.
+
+        Args:
+            columns: names from `schema`.
+            selection: which records.
+            finds_new_fields: whether a field that has no column is an error. It costs time.
+
+        Raises:
+            ColumnsChangedError: see there.
+            FlowlogError: INVALID_RECORD, RECORDS_DELETED, or the cluster's error.
+        """
+
+    def read_all(self, selection: Selection = EVERYTHING) -> Any:
+        """A `pyarrow.Table` whose columns fit every record. Raises `FlowlogError` as `scan`."""
+        while True:
+            try:
+                return pa.Table.from_batches(list(self.scan(None, selection)), self.schema)
+            except ColumnsChangedError as change:
+                change.learn()
