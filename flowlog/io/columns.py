@@ -7,7 +7,6 @@ column `value`. A window adds `window_start` and `window_end`.
 
 from __future__ import annotations
 
-import dataclasses
 import enum
 import types
 import typing
@@ -24,6 +23,7 @@ import msgspec
 from flowlog.errors import ConfigError
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkRow, SinkRun
 from flowlog.streams.records import Windowed
+from flowlog.streams.serdes.fields import fields_of, members_of
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.typed_json import type_name
 
@@ -124,26 +124,6 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
     return Layout(tuple(columns), sum(one.is_key for one in columns), tuple_of)
 
 
-def fields_of(record_type: Any) -> dict[str, Any]:
-    """The types of a class's fields, by their names in Python. Empty for any other type."""
-    bare = typing.get_origin(record_type) or record_type
-    if not isinstance(bare, type):
-        return {}
-    if hasattr(bare, "model_fields"):
-        return {name: field.annotation for name, field in bare.model_fields.items()}
-    if issubclass(bare, msgspec.Struct):
-        return {field.name: field.type for field in msgspec.structs.fields(record_type)}
-    if dataclasses.is_dataclass(bare):
-        hints = typing.get_type_hints(bare)
-        return {field.name: hints[field.name] for field in dataclasses.fields(bare)}
-    if hasattr(bare, "__required_keys__"):
-        hints, required = typing.get_type_hints(bare), bare.__required_keys__
-        return {name: one if name in required else one | None for name, one in hints.items()}
-    if hasattr(bare, "_fields") or hasattr(bare, "__attrs_attrs__"):
-        return typing.get_type_hints(bare)
-    return {}
-
-
 def column_of(name: str, declared: Any) -> Column:
     """The column for a field of this type."""
     return _cell(name, declared, "").column
@@ -176,7 +156,7 @@ def _field_cells(record_type: Any, code: str) -> list[_Cell]:
 
 
 def _cell(name: str, declared: Any, code: str) -> _Cell:
-    members = _members(declared)
+    members = members_of(declared)
     present = [one for one in members if one not in _ABSENT]
     if msgspec.UnsetType in members:
         code = f"(None if {code} is UNSET else {code})"
@@ -185,19 +165,6 @@ def _cell(name: str, declared: Any, code: str) -> _Cell:
     if kind is None:
         return _Cell(Column(name, "json", is_nullable), code, _json_writer(name, declared))
     return _Cell(Column(name, kind, is_nullable), code, convert)
-
-
-def _members(declared: Any) -> list[Any]:
-    """The members of a union, or the type alone, without `Annotated`, `NewType` and aliases."""
-    origin, arguments = typing.get_origin(declared), typing.get_args(declared)
-    if origin in (typing.Union, types.UnionType):
-        return [member for one in arguments for member in _members(one)]
-    if origin is typing.Annotated:
-        return _members(arguments[0])
-    if origin is Literal:
-        return list(dict.fromkeys(map(type, arguments)))
-    inner = getattr(declared, "__supertype__", None) or getattr(declared, "__value__", None)
-    return [declared] if inner is None else _members(inner)
 
 
 def _kind_of(declared: Any) -> tuple[Kind | None, Callable[[Any], Any] | None]:

@@ -14,12 +14,12 @@ from flowlog.errors import ConfigError
 from flowlog.extras import require
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
 from flowlog.streams.records import Rec
+from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_types, is_dict, json_serde, type_name
 from flowlog.streams.windows.calendar import time_zone
 from flowlog.text_values import parse_duration
 
-from .columns import fields_of
 from .csv_table import CsvOptions
 from .decimals import finite_decoder
 from .files_formats import SUFFIXES, Format, RowReader, format_of

@@ -449,7 +449,8 @@ class App:
         """Decorate a function that is called with every value of the source, or of several.
 
         A plain function maps (`None` drops, `fl.Tombstone` deletes, `fl.rec` sets key, time and
-        headers), a generator gives any number of values, an `async def` may wait.
+        headers), a generator gives any number of values, an `async def` may wait. A function that takes
+        a `polars.DataFrame` or a `pyarrow.Table` gets many records at once, as columns.
 
         Args:
             source: a stream, a table's changes, a topic; or a topic's name, whose values are then

@@ -6,7 +6,7 @@ one implementation.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import (
     TYPE_CHECKING,
@@ -68,6 +68,7 @@ from flowlog.streams.windows.kinds import (
 )
 
 from .deprecated import replace_with_key_node, warn_deprecated
+from .frame_steps import Frame, frame_step, takes_frame
 from .stream import Stream, StreamFunction, StreamLike, Topic, add_sink
 from .table import Table, TableFunction, WindowedTableFunction
 
@@ -75,6 +76,7 @@ if TYPE_CHECKING:
     from .app import App
 
 P = ParamSpec("P")
+F = TypeVar("F", bound=Frame)
 K = TypeVar("K")
 K2 = TypeVar("K2")
 V = TypeVar("V")
@@ -127,6 +129,10 @@ class StreamDecorator(Generic[K, V]):
     def __call__(
         self, function: Callable[Concatenate[V, P], R | type[Tombstone] | None]
     ) -> StreamFunction[Concatenate[V, P], R | type[Tombstone] | None, K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[F, P], R]
+    ) -> StreamFunction[Concatenate[F, P], R, Any, Any]: ...
     def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:
         """Add the step.
 
@@ -134,7 +140,10 @@ class StreamDecorator(Generic[K, V]):
             ConfigError: a function that cannot be a step.
             TopologyError: types that do not fit.
         """
-        read = read_function(function, caller_locals(1), is_batch=self._options.batch is not None)
+        names = caller_locals(1)
+        if takes_frame(function, names):
+            return self._add_frame_step(read_function(function, names), names)
+        read = read_function(function, names, is_batch=self._options.batch is not None)
         self._check_batch(read)
         name = checked_name(self._name or step_name(function), "step")
         parent = self._app._input(self._sources, read.first_type)
@@ -145,6 +154,28 @@ class StreamDecorator(Generic[K, V]):
         if self._ttl is not None:
             set_ttl(node, self._ttl)
         node.takes_deletes = read.takes_none(0)
+        if self._to is not None:
+            add_sink(node, self._app._sink_topic(self._to, node))
+        parent.add(node)
+        return StreamFunction(self._app, node)
+
+    def _add_frame_step(
+        self, read: Function, names: Mapping[str, Any]
+    ) -> StreamFunction[..., Any, Any, Any]:
+        if self._options != CallOptions() or self._ttl is not None:
+            raise ConfigError(
+                f"{read.name} takes a frame, so its only options are to=, name= and on_error=",
+                hint="a frame has the records that are there; to call a service, take an fl.Batch",
+            )
+        parent, node = frame_step(
+            self._app,
+            read,
+            names,
+            name=checked_name(self._name or step_name(read.call), "step"),
+            sources=self._sources,
+            to=self._to,
+            on_error=self._on_error,
+        )
         if self._to is not None:
             add_sink(node, self._app._sink_topic(self._to, node))
         parent.add(node)

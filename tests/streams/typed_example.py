@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, assert_type
 
 import msgspec
+import polars as pl
 
 import flowlog as fl
 
@@ -319,3 +320,11 @@ assert_type(
     app.topic("own", value=fl.serde(str, encode=str.encode, decode=bytes.decode)),
     fl.Topic[str, str],
 )
+
+
+@app.stream(clicks, to="home-clicks")
+def at_home(frame: pl.DataFrame) -> pl.DataFrame:
+    return frame.filter(page="/")
+
+
+assert_type(at_home(pl.DataFrame()), pl.DataFrame)

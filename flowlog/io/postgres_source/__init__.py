@@ -15,9 +15,9 @@ from typing import Any, Final, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.extras import require
-from flowlog.io.columns import fields_of
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
+from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.resolve import without_none
 from flowlog.streams.serdes.typed_json import type_name
 

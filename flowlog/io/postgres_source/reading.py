@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flowlog.io.columns import fields_of
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError, SourceRun
+from flowlog.streams.serdes.fields import fields_of
 
 from . import catalog, snapshot
 from .connection import Chunks, Command, Connection, connect, one_row, translated

@@ -15,9 +15,9 @@ from psycopg.adapt import Transformer
 from psycopg.pq import Format
 from psycopg.types.datetime import IntervalLoader
 
-from flowlog.io.columns import fields_of
 from flowlog.streams.connectors.protocols import BadRow
 from flowlog.streams.records import Rec
+from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.resolve import serde_for, without_none
 from flowlog.streams.serdes.typed_json import models_in
 

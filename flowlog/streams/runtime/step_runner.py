@@ -56,12 +56,13 @@ class StepRunner:
         return 0 if calls.owes_commit or calls.is_waiting else self._process(task)
 
     def _process(self, task: Task) -> int:
-        started_s = self._clock.monotonic_s()
+        started_s, takes_frames = self._clock.monotonic_s(), task.pipeline.takes_frames
+        limit = self.pace.limit(task.id, takes_frames=takes_frames)
         with self.calling(task):
-            count = task.process(self.pace.limit(task.id))
+            count = task.process(limit)
         if count:
             now_s = self._clock.monotonic_s()
-            self.pace.note(task.id, count, now_s - started_s)
+            self.pace.note(task.id, count, now_s - started_s, takes_frames=takes_frames)
             if task.calls.is_waiting:
                 self._waits[task.id] = count, now_s
             self.maybe_send(task)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from flowlog.streams.records import Headers
 
-from .nodes import FilterNode, KeyNode, MapNode, MergeNode, Node, StatefulNode
+from .nodes import FilterNode, FrameNode, KeyNode, MapNode, MergeNode, Node, StatefulNode
 from .rekeying import leads_to_state
 
 DELETE_HEADER: Final = "flowlog.delete"
@@ -49,7 +49,7 @@ def keeps_deletes(node: Node) -> bool:
 
 def cut_off_from_deletes(node: Node) -> Node | None:
     """A later step that takes deletes, if this one skips them."""
-    may_skip = isinstance(node, FilterNode | KeyNode | MapNode | StatefulNode)
+    may_skip = isinstance(node, FilterNode | KeyNode | MapNode | StatefulNode | FrameNode)
     if node.takes_deletes or not may_skip or keeps_deletes(node):
         return None
     return _next_taker(node)

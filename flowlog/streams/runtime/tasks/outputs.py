@@ -71,6 +71,10 @@ class Outputs:
         """The function that adds a row for the topic; stays valid."""
         return self._rows.setdefault(topic, []).append
 
+    def extend_to(self, topic: str) -> Callable[[Sequence[OutRow]], None]:
+        """Like `append_to`, for many rows."""
+        return self._rows.setdefault(topic, []).extend
+
     def append_at(self, topic: str, partition: int, row: OutRow) -> None:
         """Add a row for a topic with a partitioner."""
         self._rows.setdefault(topic, []).append(row)

@@ -9,11 +9,14 @@ from __future__ import annotations
 from math import exp
 from typing import Final
 
+from flowlog.streams.operators.frame_step import FRAME_ROWS_MAX
 from flowlog.streams.topology.topology import TaskId
 
 FIRST: Final = 1
 MOST: Final = 2_000
 MOMENT_S: Final = 0.1
+FRAME_S: Final = 0.5
+"""A call with a frame may cost much whatever its size, so frames grow until they take this long."""
 SLOW_S: Final = 1.0
 WAIT_S: Final = 1.0
 WAIT_CALLS: Final = 4
@@ -32,9 +35,10 @@ class Pace:
         self._moments_s: dict[TaskId, float] = {}
         """Beside slow calls a batch may use the task thread for longer, or it could not fill the pool."""
 
-    def limit(self, task_id: TaskId) -> int:
+    def limit(self, task_id: TaskId, *, takes_frames: bool = False) -> int:
         """How many messages the task should get now."""
-        return min(self._limits.get(task_id, FIRST), self._wait_limits.get(task_id, MOST))
+        most = FRAME_ROWS_MAX if takes_frames else MOST
+        return min(self._limits.get(task_id, FIRST), self._wait_limits.get(task_id, most))
 
     def rate(self, task_id: TaskId) -> float:
         """Messages per second over the task's last second or so of work; 0 before the first."""
@@ -53,7 +57,9 @@ class Pace:
         self._wait_limits[task_id] = max(before, fitting)
         self._moments_s[task_id] = min(SLOW_S, max(MOMENT_S, call_s))
 
-    def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
+    def note(
+        self, task_id: TaskId, count: int, duration_s: float, *, takes_frames: bool = False
+    ) -> None:
         """Record that the task processed `count` messages."""
         before, before_s = self._recent.get(task_id, (0, 0))
         weight = exp(-duration_s)
@@ -63,7 +69,11 @@ class Pace:
         else:
             self._slow.discard(task_id)
         moment_s = self._moments_s.get(task_id, MOMENT_S)
-        if duration_s > moment_s:
+        if takes_frames:
+            fitting = max(1, round(count * FRAME_S / max(duration_s, FRAME_S / 4)))
+            before = self._limits.get(task_id, FIRST) if duration_s < FRAME_S else FIRST
+            self._limits[task_id] = min(FRAME_ROWS_MAX, max(before, fitting))
+        elif duration_s > moment_s:
             self._limits[task_id] = max(1, int(count * moment_s / duration_s))
         elif count >= self.limit(task_id) and duration_s < moment_s / 4:
             self._limits[task_id] = min(MOST, 4 * count)
@@ -72,8 +82,11 @@ class Pace:
 class OneByOne(Pace):
     """Batches of one message. An error then loses no other, and tasks alternate in a fixed order."""
 
-    def limit(self, task_id: TaskId) -> int:
-        return 1
+    def limit(self, task_id: TaskId, *, takes_frames: bool = False) -> int:
+        """A backlog is one frame: a function that is right only for single rows must fail its test."""
+        return FRAME_ROWS_MAX if takes_frames else 1
 
-    def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
+    def note(
+        self, task_id: TaskId, count: int, duration_s: float, *, takes_frames: bool = False
+    ) -> None:
         """Durations change nothing."""

@@ -11,6 +11,7 @@ from msgspec import structs
 
 from flowlog.streams.context import Ctx
 from flowlog.streams.operators.cron_clock import CronClock
+from flowlog.streams.operators.frame_step import FrameStep
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.serdes.serde import Serde
@@ -18,6 +19,7 @@ from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import (
+    FrameNode,
     GlobalTableNode,
     MapNode,
     Node,
@@ -31,6 +33,7 @@ from .building import OperatorStages
 from .call_pool import CallPool
 from .counters import Counters, Tally, TaskCounts
 from .drops import Drops
+from .frame_ways import FrameWay, reads_alone, writers_of
 from .pulse import Pulse
 from .record_ids import RecordIds
 from .stages import OperatorStage, TaskStage
@@ -108,6 +111,7 @@ class Pipeline:
             else self._operators.of(stage.node)
             for stage in sub_topology.stages
         }
+        self.takes_frames = any(isinstance(node, FrameNode) for node in self._stages)
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
         self.calls = TaskCalls(topology, sub_topology, async_stages, runner, pulse)
@@ -125,6 +129,21 @@ class Pipeline:
         for source in self.sub_topology.sources:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
+        for node in self._stages:
+            if isinstance(node, FrameNode) and self.writer.traces is None:
+                self._bind_frames(node, time_arguments)
+
+    def _bind_frames(self, node: FrameNode, time_arguments: TimeArguments) -> None:
+        step, [source, *others] = self._operators.of(node).operator, self.sub_topology.sources
+        assert isinstance(step, FrameStep), node.name
+        step.writers = writers_of(node, self.outputs)
+        if not others and reads_alone(source, node):
+            topic = source.topic.name
+            arguments = time_arguments(source.segment, topic)
+            aheads = [arguments[name] for name in source.segment.aheads]
+            usual, then = self._runs[topic], self._followers[node]
+            way = FrameWay(self, source, step, aheads, usual=usual, then=then)
+            self._runs[topic] = way.run
 
     def bind_silent(
         self,

@@ -21,6 +21,7 @@ from .folds import (
     WindowedFoldNode,
     WindowRowsNode,
 )
+from .frames import FrameNode
 from .joins import (
     HOLDS_FOR,
     AsOfJoinNode,
@@ -49,6 +50,7 @@ __all__ = [
     "FilterNode",
     "FoldNode",
     "ForeignKeyJoinNode",
+    "FrameNode",
     "FunctionNode",
     "GlobalTableNode",
     "HistoryNode",

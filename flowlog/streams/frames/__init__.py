@@ -1,0 +1,1 @@
+"""Between typed records and frames of Arrow or Polars. Its modules need pyarrow."""

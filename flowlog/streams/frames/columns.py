@@ -1,0 +1,163 @@
+"""The columns of records: those of a type's values, and the record's own, whose names begin with _."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from flowlog.errors import ConfigError
+from flowlog.streams.records import Headers
+from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.typed_json import is_dict, type_name
+
+from .cells import BINARY, TEXT, TIME, Convert, StructCell, is_text
+from .declared import builder_of, cell_of
+from .flat import FlatClass, flat_class
+
+HEADERS: Final = pa.large_list(pa.struct([("key", TEXT), ("value", BINARY)]))
+RECORD_COLUMNS: Final = ("_key", "_timestamp", "_partition", "_offset", "_headers", "_deleted")
+_MS: Final = pa.timestamp("ms", "UTC")
+
+
+def is_untyped(serde: Serde[Any]) -> bool:
+    """Whether its values are dicts whose fields are not declared."""
+    kind = serde.row_type or serde.type
+    return is_dict(kind) and not hasattr(kind, "__required_keys__")
+
+
+class ValueColumns:
+    """A class gives a column for each field. Any other type is the column `value`."""
+
+    def __init__(self, serde: Serde[Any]) -> None:
+        """Raises ConfigError if the type cannot be columns."""
+        self._type = serde.row_type or serde.type
+        self._cell = cell = cell_of(self._type)
+        self.names = list(cell.members) if isinstance(cell, StructCell) else ["value"]
+        if taken := set(self.names).intersection(RECORD_COLUMNS):
+            raise ConfigError(
+                f"{type_name(self._type)} has a field {min(taken)}, like a column of the record",
+                hint="rename the field",
+            )
+
+    def arrays(self, values: Sequence[Any]) -> dict[str, Any]:
+        """A value of None is null in every column. Raises as `Cell.array`."""
+        cell = self._cell
+        arrays = cell.arrays(values) if isinstance(cell, StructCell) else [cell.array(values)]
+        return dict(zip(self.names, arrays, strict=True))
+
+    def values(self, table: Any) -> list[Any]:
+        """The reverse of `arrays`. Raises whatever the type raises for a row that it refuses."""
+        if unknown := [name for name in table.column_names if name not in self.names]:
+            raise ValueError(
+                f"{type_name(self._type)} has no place for the column {unknown[0]!r}; select"
+                f" {', '.join(self.names)}, and the columns of the record"
+            )
+        if self._flat and (values := self._flat.values(table)) is not None:
+            return values
+        rows = rows_of(table)
+        if not isinstance(self._cell, StructCell):
+            rows = [row.get("value") for row in rows]
+        if None in rows:
+            raise ValueError("value is missing or null; to delete a key, set _deleted")
+        return list(map(self._build, self._cell.plain(rows)))
+
+    @cached_property
+    def _build(self) -> Convert:
+        return builder_of(self._type)
+
+    @cached_property
+    def _flat(self) -> FlatClass | None:
+        return flat_class(self._type)
+
+
+def rows_of(table: Any) -> list[Any]:
+    """Each row as a dict, also if there is no column."""
+    rows: list[Any] = table.to_pylist() if table.num_columns else [{}] * table.num_rows
+    return rows
+
+
+class KeyColumn:
+    """`_key`, in the type of the keys."""
+
+    def __init__(self, serde: Serde[Any]) -> None:
+        self._serde = serde
+        self._cell = cell_of(serde.type)
+
+    def array(self, keys: Sequence[Any]) -> Any:
+        """From decoded keys."""
+        return self._cell.array(keys)
+
+    def decoded(self, keys: Any) -> Any:
+        """From a `BINARY` array."""
+        if self._serde == BYTES:
+            return keys
+        if self._serde == STR:
+            try:
+                return keys.cast(TEXT)
+            except pa.ArrowInvalid:
+                raise ValueError("the key is not text; declare its type with key=") from None
+        decode = self._serde.decode
+        return self.array([None if one is None else decode(one) for one in keys.to_pylist()])
+
+    def keys(self, column: Any) -> list[Any]:
+        """The keys in a column, checked against their type."""
+        build = self._build
+        return [None if one is None else build(one) for one in self._cell.plain(column.to_pylist())]
+
+    def encoded(self, column: Any) -> Any:
+        """The reverse of `decoded`."""
+        if self._serde == STR and is_text(column.type):
+            return column.cast(TEXT).cast(BINARY)
+        if self._serde == BYTES and column.type == BINARY:
+            return column
+        encode = self._serde.encode
+        return pa.array([None if one is None else encode(one) for one in self.keys(column)], BINARY)
+
+    @cached_property
+    def _build(self) -> Convert:
+        return builder_of(self._serde.type)
+
+
+def times_of(milliseconds: Any) -> Any:
+    """`_timestamp`, from an int64 array. Kafka's -1 is null."""
+    if len(milliseconds) and (pc.min(milliseconds).as_py() or 0) < 0:
+        milliseconds = pc.if_else(pc.equal(milliseconds, -1), None, milliseconds)
+    return milliseconds.view(_MS).cast(TIME)
+
+
+def bounds_of(numbers: Any) -> tuple[int, int]:
+    """The least and the greatest."""
+    bounds = pc.min_max(numbers).as_py()
+    return bounds["min"], bounds["max"]
+
+
+def milliseconds_of(column: Any, default_ms: int) -> Any:
+    """The reverse of `times_of`; whole numbers are taken as they are. Raises ValueError."""
+    kind = column.type
+    if pa.types.is_timestamp(kind) and kind.tz is not None:
+        column = column.cast(pa.timestamp("ms", kind.tz), safe=False)
+    elif not (pa.types.is_integer(kind) or pa.types.is_null(kind)):
+        raise ValueError(f"_timestamp is {kind}, not a time with a zone or ms since 1970")
+    column = column.cast(pa.int64())
+    return column.fill_null(default_ms) if column.null_count else column
+
+
+def headers_array(headers: Sequence[Headers | None]) -> Any:
+    """`_headers`."""
+    return pa.array([list(one or ()) for one in headers], HEADERS)
+
+
+def headers_of(column: Any) -> list[Headers]:
+    """The reverse of `headers_array`. Raises ValueError."""
+    try:
+        rows = pa.array(column.to_pylist(), HEADERS).to_pylist()
+        headers = [[(one["key"], one["value"]) for one in row or ()] for row in rows]
+        if all(name is not None for row in headers for name, _ in row):
+            return list(headers)
+    except (TypeError, ValueError):
+        pass
+    raise ValueError("_headers is not a list of structs with a key and a value")
