@@ -53,7 +53,23 @@ _FETCHING: Final[Honoured] = {
     "fetch.error.backoff.ms": range(1, 300_001),
 }
 
-_PRODUCING: Final[Honoured] = {}
+_PRODUCING: Final[Honoured] = {
+    **dict.fromkeys(("acks", "request.required.acks"), ("all", "-1")),
+    "enable.idempotence": _TRUE,
+    "partitioner": ("murmur2_random",),
+    **dict.fromkeys(
+        ("compression.type", "compression.codec"), ("none", "gzip", "snappy", "lz4", "zstd")
+    ),
+    **dict.fromkeys(("linger.ms", "queue.buffering.max.ms"), range(900_001)),
+    "sticky.partitioning.linger.ms": range(1, 900_001),
+    "batch.size": range(1, 2**31),
+    "message.max.bytes": range(1000, 1_000_000_001),
+    "queue.buffering.max.kbytes": range(1, 2**31),
+    **dict.fromkeys(("message.timeout.ms", "delivery.timeout.ms"), range(2**31)),
+    "request.timeout.ms": range(1, 900_001),
+    "transaction.timeout.ms": range(1000, 2**31),
+    "topic.metadata.propagation.max.ms": range(3_600_001),
+}
 
 _GROUPS: Final[Honoured] = {}
 

@@ -68,6 +68,13 @@ class MetadataTooLargeError(CommitRefusedError):
     """The commit exceeds the cluster's `offset.metadata.max.bytes`."""
 
 
+class SendError(FlowlogError):
+    """A record was permanently rejected: not authorized, or no such topic."""
+
+    def __init__(self, message: str, *, is_denial: bool = False) -> None:
+        super().__init__(message, code="NOT_ALLOWED" if is_denial else "SEND_FAILED")
+
+
 class Clock(Protocol):
     """The time, as a worker sees it."""
 

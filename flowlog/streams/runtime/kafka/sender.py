@@ -23,44 +23,46 @@ from flowlog.client.errors import (
     CANNOT_CONNECT,
     NOT_ALLOWED,
     TIMED_OUT,
-    TOPIC_NOT_FOUND,
     ClientError,
     client_error,
     code_of,
-    is_transient,
 )
 from flowlog.client.settings import ClientSettings, new_client
-from flowlog.errors import FlowlogError
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.runtime.ports import (
     CommitRefusedError,
     Committed,
     GiveUp,
     MetadataTooLargeError,
+    SendError,
 )
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
 from .address_watch import AddressWatch
 from .commit_throttle import CommitThrottle
-from .topic_limits import TopicLimits, limits_of
+from .topic_limits import KnownLimits
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 
 SILENT_BROKER_MS: Final = 10_000
 """After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
 BATCH_BYTES: Final = 1_000_000
+RECORD_BYTES_MAX: Final = 64 << 20
+"""The topic decides; see `topic_limits`."""
+LINGER_MS: Final = 5
+STICKY_MS: Final = 10
 _SETTINGS: Final = {
     "socket.timeout.ms": SILENT_BROKER_MS,
-    "message.max.bytes": 64 << 20,  # The topic decides; see `topic_limits`.
+    "message.max.bytes": RECORD_BYTES_MAX,
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # same as Java, so that joined topics are co-partitioned
     "delivery.report.only.error": True,
-    "linger.ms": 5,
+    "linger.ms": LINGER_MS,
     "batch.num.messages": 4_000,  # they are still in the processor's cache when they are sent
     "queue.buffering.max.messages": 2_000_000,
     "queue.buffering.max.kbytes": 256 << 10,
-    "sticky.partitioning.linger.ms": 10,
+    "sticky.partitioning.linger.ms": STICKY_MS,
 }
 TRANSACTION_TIMEOUT_MS: Final = 60_000
 """A dead worker's transaction is ended sooner, by the worker that takes over its tasks."""
@@ -75,7 +77,7 @@ START_WAIT_S: Final = 30.0
 """How long a producer waits, per attempt, for the cluster to be ready for transactions."""
 _RETRY_PAUSE_S: Final = 0.1
 
-_LOST: Final = {
+LOST: Final = {
     "ILLEGAL_GENERATION",
     "UNKNOWN_MEMBER_ID",
     "REBALANCE_IN_PROGRESS",
@@ -84,10 +86,7 @@ _LOST: Final = {
     "_FENCED",
     "_ASSIGNMENT_LOST",
 }
-_TOPIC_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "INVALID_TIMESTAMP"}
-_INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
-"""What librdkafka reports instead if a batch has several invalid timestamps, and for a missing key."""
-_TRANSIENT: Final = {
+TRANSIENT: Final = {
     "_MSG_TIMED_OUT",
     "_TIMED_OUT",
     "_TIMED_OUT_QUEUE",
@@ -109,15 +108,6 @@ _TRANSIENT: Final = {
 """Transient errors that end a transaction or a producer; the work is retried."""
 
 
-class SendError(FlowlogError):
-    """A record was permanently rejected: not authorized, or no such topic."""
-
-    def __init__(self, message: str, problem: Any = None) -> None:
-        """`problem`: librdkafka's error."""
-        is_denial = problem is not None and code_of(problem) == NOT_ALLOWED
-        super().__init__(message, code=NOT_ALLOWED if is_denial else "SEND_FAILED")
-
-
 class KafkaSender:
     """One producer of a worker, used by the task thread only."""
 
@@ -132,13 +122,9 @@ class KafkaSender:
             ClientError: it does not respond.
         """
         self._settings = settings
-        self._cluster = Cluster(settings)
         self._throttle = CommitThrottle()
         self._first_error: Any = None
-        self._limits: dict[str, TopicLimits] = {}
-        """The limits of topics that have rejected records."""
-        self._refusing: set[str] = set()
-        self._batch_bytes = BATCH_BYTES
+        self._limits = KnownLimits(Cluster(settings))
         self._is_broken = False
         """Whether the producer must be replaced."""
         try:
@@ -158,8 +144,7 @@ class KafkaSender:
         """
         self._begin()
         refused: list[Refused] = []
-        if topic in self._limits:
-            rows = self._checked(topic, rows, refused)
+        rows = self._limits.checked(topic, rows, refused)
         produce, failed = self._producer.produce, self._note_error
         for row in rows:
             key, value, timestamp_ms, headers, _ = row
@@ -218,7 +203,7 @@ class KafkaSender:
             if problem is None:
                 return True
             self._note_refusal(problem)
-            if problem.name() in _LOST or problem.fatal():
+            if problem.name() in LOST or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit failed, retrying: %s", problem.str())
             if give_up():
@@ -233,7 +218,7 @@ class KafkaSender:
     @property
     def has_met_limit(self) -> bool:
         """Whether a topic has rejected rows. After `roll_back`, `send` returns such rows."""
-        return bool(self._refusing)
+        return bool(self._limits.refusing)
 
     def end_transaction_of(self, transactional_id: str) -> None:
         end_transaction_of(self._settings, transactional_id)
@@ -252,7 +237,11 @@ class KafkaSender:
         from confluent_kafka import Producer
 
         # Wait for an unreachable broker; commits block meanwhile.
-        own = {**_SETTINGS, "batch.size": self._batch_bytes, "message.timeout.ms": 0}
+        own = {
+            **_SETTINGS,
+            "batch.size": self._limits.batch_bytes(BATCH_BYTES),
+            "message.timeout.ms": 0,
+        }
         return new_client(Producer, self._settings.librdkafka(own))
 
     def _begin(self) -> None:
@@ -353,19 +342,6 @@ class KafkaSender:
 
     # Error handling
 
-    def _checked(
-        self, topic: str, rows: Sequence[OutRow], refused: list[Refused]
-    ) -> Sequence[OutRow]:
-        """The rows that the topic takes; the others go to `refused`."""
-        taken = []
-        for row in rows:
-            problem = self._limits[topic].problem(row)
-            if problem is None:
-                taken.append(row)
-            else:
-                refused.append((problem, row))
-        return taken
-
     def _reason(self, error: Exception, topic: str, row: OutRow) -> Exception:
         """Why librdkafka did not even queue a row.
 
@@ -377,8 +353,9 @@ class KafkaSender:
         if name == "MSG_SIZE_TOO_LARGE":
             return RecordTooLargeError(topic, len(row[1] or b""), row[0])
         if name == "TOPIC_AUTHORIZATION_FAILED":
-            raise SendError(f"record for {topic} refused: {error.args[0].str()}", problem) from None
-        if name in _TRANSIENT:
+            text = f"record for {topic} refused: {error.args[0].str()}"
+            raise SendError(text, is_denial=True) from None
+        if name in TRANSIENT:
             self._serve(self._producer.poll, 0)
             self._raise_error()
             self._is_broken = self._is_broken or name in ("_FATAL", "_FENCED", "_UNKNOWN_PARTITION")
@@ -388,49 +365,28 @@ class KafkaSender:
     def _note_error(self, error: Any, message: Any) -> None:
         if error is None or error.name() in ("_PURGE_QUEUE", "_PURGE_INFLIGHT"):
             return
-        if self._may_be_limit(error, message.topic()):
-            self._refusing.add(message.topic())
+        self._limits.note_refusal(message.topic(), error.name())
         if self._first_error is None:
             self._first_error = (error, message.topic(), message.partition())
-
-    def _may_be_limit(self, error: Any, topic: str) -> bool:
-        is_tight = topic in self._limits and self._limits[topic].is_tight
-        return error.name() in _TOPIC_LIMITS or (error.name() in _INVALID_BATCH and not is_tight)
 
     def _raise_error(self) -> None:
         if self._first_error is None:
             return
         error, topic, partition = self._first_error
         text = f"record for {topic}-{partition} refused: {error.str()}"
-        if self._may_be_limit(error, topic):
+        if self._limits.note_refusal(topic, error.name()):
             raise CommitRefusedError(text)  # on retry, the row is checked before it is sent
-        if error.name() in _TRANSIENT or error.retriable():
+        if error.name() in TRANSIENT or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
-        raise SendError(text, error)
+        raise SendError(text, is_denial=code_of(error) == NOT_ALLOWED)
 
     def _forget_errors(self) -> None:
         """Clear the errors, and record the limits of topics that rejected records."""
         self._first_error = None
         # After refusals in two partitions librdkafka skips sequence numbers, and its next flush hangs.
-        self._is_broken |= bool(self._refusing)
-        for topic in list(self._refusing):
-            known = self._limits.get(topic)
-            if known is not None:
-                known.tighten()
-            else:
-                try:
-                    known = self._limits[topic] = limits_of(self._cluster, topic)
-                except ClientError as error:
-                    if not is_transient(error) and error.code != TOPIC_NOT_FOUND:
-                        raise SendError(
-                            f"{topic} refuses a record for its size, timestamp or missing key,"
-                            f" and its limits are unknown: {error}"
-                        ) from None
-                    log.warning("the limits of %s are not known yet: %s", topic, error)
-                    continue
-            self._batch_bytes = min(self._batch_bytes, known.batch_bytes)
-            self._refusing.discard(topic)
+        self._is_broken |= bool(self._limits.refusing)
+        self._limits.learn()
 
 
 class TransactionalSender(KafkaSender):
@@ -454,7 +410,7 @@ class TransactionalSender(KafkaSender):
             SendError: it refuses transactions.
             ClientError: it does not respond.
         """
-        self.transactional_id = fixed_id or f"{app}-{uuid4().hex[:12]}"
+        self.transactional_id = fixed_id or new_transactional_id(app)
         self._is_open = False
         self._expiring_s = 0.0
         self._is_stopping = is_stopping
@@ -532,7 +488,7 @@ class TransactionalSender(KafkaSender):
         super().close()
 
     def _make_producer(self) -> Any:
-        own = {"batch.size": self._batch_bytes}
+        own = {"batch.size": self._limits.batch_bytes(BATCH_BYTES)}
         return _transactional_producer(
             self._settings, self.transactional_id, own, should_give_up=self._is_stopping
         )
@@ -549,7 +505,7 @@ class TransactionalSender(KafkaSender):
             self._is_broken = True
             raise CommitRefusedError(error.args[0].str()) from None
         self._is_open = True
-        self._expiring_s = time.monotonic() + _timeout_ms(self._settings) / 1000 / 2
+        self._expiring_s = time.monotonic() + transaction_timeout_ms(self._settings) / 1000 / 2
 
     def _call(self, call: Callable[[], None], give_up: GiveUp) -> bool:
         """Call until it succeeds; False if `give_up` ended it.
@@ -595,7 +551,12 @@ def to_client(offsets: Sequence[Committed]) -> list[Any]:
     return [TopicPartition(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
 
 
-def _timeout_ms(settings: ClientSettings) -> int:
+def new_transactional_id(app: str) -> str:
+    """It ends with `PRODUCER_SUFFIX`."""
+    return f"{app}-{uuid4().hex[:12]}"
+
+
+def transaction_timeout_ms(settings: ClientSettings) -> int:
     return settings.number("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS)
 
 
@@ -614,7 +575,7 @@ def _transactional_producer(
     """
     from confluent_kafka import KafkaException, Producer
 
-    timeout_ms = _timeout_ms(settings)
+    timeout_ms = transaction_timeout_ms(settings)
     own = {
         **_SETTINGS,
         # librdkafka 2.16 loses the coordinator for good if it bootstraps again within a transaction.
@@ -635,7 +596,8 @@ def _transactional_producer(
             problem = error.args[0]
         if not problem.retriable():
             raise SendError(
-                f"cannot initialize transactions for {transactional_id}: {problem.str()}", problem
+                f"cannot initialize transactions for {transactional_id}: {problem.str()}",
+                is_denial=code_of(problem) == NOT_ALLOWED,
             )
         if time.monotonic() > deadline_s or should_give_up():
             raise CommitRefusedError(f"no response for {transactional_id}: {problem.str()}")

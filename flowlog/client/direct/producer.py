@@ -1,0 +1,430 @@
+"""`Producer`: writes whole batches, each once and in order, whatever happens to leaders and links.
+
+A batch keeps its sequence number for good, and a broker knows the last five of a producer. So after
+any doubt a partition starts again at its oldest batch without a response, and ignores the responses
+to earlier attempts.
+
+A batch that cannot be written fails the whole producer: later ones must not overtake it. `reset`
+drops everything, and the producer goes on with a new id. Transactions are in `transaction.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, Final
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.client.errors import TIMED_OUT, TOPIC_NOT_FOUND, ClientError
+from flowlog.client.permissions import Permission
+from flowlog.logs import RARELY
+from flowlog.records.batch import (
+    HEADER,
+    HEADER_BYTES,
+    LENGTH_PREFIX_BYTES,
+    MAGIC,
+    NO_PRODUCER_EPOCH,
+    NO_PRODUCER_ID,
+    TRANSACTIONAL_BIT,
+    Codec,
+    add_to_sequence,
+)
+from flowlog.records.builder import seal
+from flowlog.records.compression import compress
+from flowlog.wire import messages
+
+from .brokers import Brokers, TopicPart
+from .call import UNSUPPORTED, Call, next_backoff_s, refusal, top_error
+from .link import Pending
+
+log: Final = logging.getLogger("flowlog.client")
+
+PRODUCE: Final = 0
+INIT_PRODUCER_ID: Final = 22
+IN_FLIGHT_MAX: Final = 5
+"""Batches of a partition, and requests of a link."""
+REQUEST_BYTES: Final = 1_000_000
+"""A larger batch has a request to itself."""
+STALL_S: Final = 0.5
+TOPIC_WAIT_MS: Final = 30_000
+"""A new topic may take so long to reach all brokers."""
+
+Body = tuple[int, int, int, int, bytes]
+"""As `Batcher.take` returns it: partition, count, first and highest timestamp, records."""
+GiveUp = Callable[[], bool]
+"""Called every `STALL_S` of a wait; true ends it."""
+
+
+class DeliveryError(ClientError):
+    """Records cannot be written to `topic`. The code is the protocol's name, unless we have our own."""
+
+    def __init__(self, topic: str, error: ClientError) -> None:
+        super().__init__(
+            str(error), code=error.code, hint=error.hint, try_command=error.try_command
+        )
+        self.topic = topic
+
+
+@dataclass(slots=True, eq=False)
+class _Batch:
+    body: Body
+    """Without its records, which follow the space for the header in `encoded`."""
+    encoded: bytearray
+    codec: Codec
+    added_s: float
+    is_numbered: bool = False
+    attempt: _Flight | None = None
+
+
+@dataclass(slots=True, eq=False)
+class _Queue:
+    """A partition's batches that are not acknowledged. The first `sent_count` are in flight."""
+
+    part: TopicPart
+    batches: deque[_Batch] = field(default_factory=deque)
+    sent_count: int = 0
+    node_id: int = -1
+    window: int = 1
+    """1 until a batch is acknowledged: a broker that does not know the producer takes any sequence
+    number, so the second batch could overtake a first one that fails."""
+    due_s: float = -inf
+    backoff_s: float = 0.0
+    error: ClientError | None = None
+
+    def rewind(self) -> None:
+        for batch in self.batches:
+            batch.attempt = None
+        self.sent_count, self.window = 0, 1
+
+
+@dataclass(slots=True, eq=False)
+class _Flight:
+    pending: Pending
+    batches: list[tuple[_Queue, _Batch]]
+
+
+class Producer:
+    """An idempotent producer. Used by one thread at a time; nothing moves between its calls."""
+
+    transactional_id: str | None = None
+
+    def __init__(self, brokers: Brokers, *, delivery_timeout_s: float = inf) -> None:
+        """It gets its id when it has the first batch."""
+        self.brokers = brokers
+        self.error: ClientError | None = None
+        """Why it has failed. It then sends nothing until `reset`."""
+        self.size_bytes = 0
+        """Of the batches that are not acknowledged."""
+        settings = brokers.settings
+        properties = settings.properties
+        name = properties.get("compression.type", properties.get("compression.codec", "none"))
+        self._codec = Codec[str(name).strip().upper()]
+        self._delivery_timeout_s = delivery_timeout_s
+        self._ack_timeout_ms = settings.number("request.timeout.ms", int(800 * brokers.timeout_s))
+        self._topic_wait_s = (
+            settings.number("topic.metadata.propagation.max.ms", TOPIC_WAIT_MS) / 1000
+        )
+        self._produce_versions = (3, 11)
+        self._id, self._epoch = NO_PRODUCER_ID, NO_PRODUCER_EPOCH
+        self._sequences: dict[TopicPart, int] = {}
+        self._queues: dict[TopicPart, _Queue] = {}
+        self._flights: list[_Flight] = []
+        self._call: Call | None = None
+        """The request that batches wait for."""
+        self._missing_since_s: dict[str, float] = {}
+        self._next_look_s = inf
+
+    def add(self, topic: str, body: Body) -> None:
+        """Queue a batch. The caller bounds `size_bytes`, by `wait`."""
+        if self.error is not None:
+            return
+        codec, records = self._codec, body[4]
+        if codec is not Codec.NONE:
+            packed = compress(codec, records)
+            codec, records = (
+                (codec, packed) if len(packed) < len(records) else (Codec.NONE, records)
+            )
+        encoded = bytearray(HEADER_BYTES)
+        encoded += records
+        part, now_s = (topic, body[0]), time.monotonic()
+        if not self._queues:
+            self._next_look_s = now_s + STALL_S
+        if (queue := self._queues.get(part)) is None:
+            queue = self._queues[part] = _Queue(part)
+        queue.batches.append(_Batch((*body[:4], b""), encoded, codec, now_s))
+        self.size_bytes += len(encoded)
+
+    def partition_count(self, topic: str) -> int:
+        """As far as known; 0 while it is looked up.
+
+        Raises:
+            DeliveryError: the topic is forbidden, or has been missing for too long.
+        """
+        known = self.brokers.topic(topic)
+        if known is None:
+            return 0
+        if known.leaders:
+            self._missing_since_s.pop(topic, None)
+            return len(known.leaders)
+        self.brokers.refresh()
+        self._check_missing(topic, known.error)
+        return 0
+
+    def pump(self, timeout_s: float = 0.0) -> None:
+        """Do the I/O that is possible, waiting up to `timeout_s` for some. A failure sets `error`."""
+        if timeout_s > 0:
+            due_s = min([inf, *(queue.due_s for queue in self._queues.values() if queue.due_s > 0)])
+            due_s = min(due_s, self._call.due_s if self._call else inf)
+            timeout_s = min(timeout_s, max(0.0, due_s - time.monotonic()))
+        self.brokers.pump(timeout_s)
+        try:
+            self._take_responses()
+            self._check_stalls()
+            self._send()
+            self._take_responses()  # A link may fail at once.
+        except ClientError as error:
+            self.fail(error)
+
+    def wait(self, is_done: Callable[[], Any], give_up: GiveUp, call: Call | None = None) -> bool:
+        """Pump until `is_done`, which may poll `call`; False if `give_up` ends it. Raises `error`."""
+        ask_s, timeout_s = time.monotonic() + STALL_S, 0.0
+        while True:
+            self.pump(timeout_s)
+            if self.error is not None:
+                raise self.error
+            if is_done():
+                return True
+            if time.monotonic() >= ask_s:
+                if call and call.error:
+                    log.warning("%s; trying again", call.error, extra=RARELY)
+                if give_up():
+                    return False
+                ask_s = time.monotonic() + STALL_S
+            timeout_s = min(ask_s, call.due_s if call else inf) - time.monotonic()
+
+    def flush(self, give_up: GiveUp) -> bool:
+        """Wait until all batches are acknowledged; see `wait`."""
+        return self.wait(lambda: not self._queues, give_up)
+
+    def complete(self, call: Call, give_up: GiveUp) -> Any:
+        """The response to a call; None if `give_up` ends the wait. Raises `ClientError`."""
+        response = None
+
+        def is_done() -> bool:
+            nonlocal response
+            response = call.poll()
+            return response is not None
+
+        self.wait(is_done, give_up, call)
+        return response
+
+    def fail(self, error: ClientError) -> None:
+        """Drop all batches, and take no more until `reset`. The first error stays."""
+        self.error = self.error or error
+        self._queues, self._flights, self._call, self.size_bytes = {}, [], None, 0
+        self._take_id(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
+
+    def reset(self) -> None:
+        """Drop all batches, and forget a failure. Those in flight may still be written."""
+        if self._queues:
+            self.fail(ClientError("the batches were dropped", code=TIMED_OUT))
+        self.error = None
+
+    # What a transactional producer overrides
+
+    def _admit(self, parts: Collection[TopicPart]) -> Collection[TopicPart]:
+        """Of these partitions, which have leaders, those that may be written now."""
+        if self._id != NO_PRODUCER_ID:
+            return parts
+        if self._call is None:
+            request = messages.init_producer_id.InitProducerIdRequest(
+                transactional_id=None, transaction_timeout_ms=2**31 - 1
+            )
+            errors_of = top_error("get a producer id")
+            self._call = Call(
+                self.brokers,
+                self._any_leader,
+                INIT_PRODUCER_ID,
+                (0, 4),
+                request,
+                errors_of=errors_of,
+            )
+        if (response := self._call.poll()) is None:
+            return ()
+        self._call = None
+        self._take_id(response.producer_id, response.producer_epoch)
+        return parts
+
+    def _take_id(self, producer_id: int, epoch: int) -> None:
+        self._id, self._epoch = producer_id, epoch
+        self._sequences.clear()
+
+    def _any_leader(self) -> int | None:
+        return next((one.node_id for one in map(self.brokers.leader, self._queues) if one), None)
+
+    # Sending
+
+    def _send(self) -> None:
+        ready: dict[TopicPart, _Queue] = {}
+        now_s = time.monotonic()
+        for part, queue in self._queues.items():
+            if now_s < queue.due_s:
+                continue
+            queue.due_s = -inf
+            if (leader := self.brokers.leader(part)) is None:
+                continue
+            if leader.node_id != queue.node_id:  # The old leader may never respond.
+                queue.node_id = leader.node_id
+                queue.rewind()
+            if _has_next(queue):
+                ready[part] = queue
+        if self._call is not None and self._call.due_s <= now_s and not ready:
+            self._call.due_s = inf  # It goes on when a batch needs it.
+        by_node: dict[int, list[_Queue]] = {}
+        for part in self._admit(ready) if ready else ():
+            by_node.setdefault(ready[part].node_id, []).append(ready[part])
+        for node_id, queues in by_node.items():
+            # The oldest first, so that no partition starves.
+            queues.sort(key=lambda queue: queue.batches[queue.sent_count].added_s)
+            waiting, link = deque(queues), self.brokers.link(node_id)
+            while waiting and link.pending_count < IN_FLIGHT_MAX:
+                batches = self._next_batches(waiting)
+                pending = link.send(PRODUCE, self._produce_versions, self._request(batches))
+                flight = _Flight(pending, batches)
+                self._flights.append(flight)
+                for queue, batch in batches:
+                    batch.attempt = flight
+                    if _has_next(queue):
+                        waiting.append(queue)
+                if pending.error is not None:
+                    break  # Later batches must not go first on the next connection.
+
+    def _next_batches(self, waiting: deque[_Queue]) -> list[tuple[_Queue, _Batch]]:
+        """Those of one request: at most one for each partition."""
+        batches: list[tuple[_Queue, _Batch]] = []
+        room_bytes = REQUEST_BYTES
+        while waiting:
+            queue = waiting[0]
+            batch = queue.batches[queue.sent_count]
+            room_bytes -= len(batch.encoded)
+            if batches and room_bytes < 0:
+                break
+            if not batch.is_numbered:
+                self._number(queue.part, batch)
+            queue.sent_count += 1
+            batches.append((waiting.popleft(), batch))
+        return batches
+
+    def _number(self, part: TopicPart, batch: _Batch) -> None:
+        _, count, first_timestamp_ms, max_timestamp_ms, _ = batch.body
+        sequence = self._sequences.get(part, 0)
+        self._sequences[part] = add_to_sequence(sequence, count)
+        attributes = batch.codec | (TRANSACTIONAL_BIT if self.transactional_id else 0)
+        HEADER.pack_into(
+            batch.encoded,
+            0,
+            *(0, len(batch.encoded) - LENGTH_PREFIX_BYTES, -1, MAGIC, 0, attributes, count - 1),
+            *(first_timestamp_ms, max_timestamp_ms, self._id, self._epoch, sequence, count),
+        )
+        seal(batch.encoded)
+        batch.is_numbered = True
+
+    def _request(self, batches: list[tuple[_Queue, _Batch]]) -> Any:
+        kinds = messages.produce
+        topics: dict[str, list[Any]] = {}
+        for queue, batch in batches:
+            row = kinds.PartitionProduceData(index=queue.part[1], records=batch.encoded)
+            topics.setdefault(queue.part[0], []).append(row)
+        return kinds.ProduceRequest(
+            transactional_id=self.transactional_id,
+            acks=-1,
+            timeout_ms=self._ack_timeout_ms,
+            topic_data=[
+                kinds.TopicProduceData(name=name, partition_data=rows)
+                for name, rows in topics.items()
+            ],
+        )
+
+    # Responses
+
+    def _take_responses(self) -> None:
+        done = [flight for flight in self._flights if flight.pending.is_done]
+        if done:
+            self._flights = [flight for flight in self._flights if not flight.pending.is_done]
+        for flight in done:
+            error, response = flight.pending.error, flight.pending.response
+            if error is not None and error.code == UNSUPPORTED:
+                raise error
+            topics = () if error else response.responses
+            rows = {(one.name, row.index): row for one in topics for row in one.partition_responses}
+            for queue, batch in flight.batches:
+                if batch.attempt is flight:
+                    batch.attempt = None
+                    self._settle(queue, batch, rows.get(queue.part), error)
+
+    def _settle(self, queue: _Queue, batch: _Batch, row: Any, error: ClientError | None) -> None:
+        if row is None or batch is not queue.batches[0]:
+            self._retry(queue, error)
+        elif row.error_code in (ErrorCode.none, ErrorCode.duplicate_sequence_number):
+            self.size_bytes -= len(queue.batches.popleft().encoded)
+            queue.sent_count -= 1
+            queue.window, queue.backoff_s, queue.error = IN_FLIGHT_MAX, 0.0, None
+            if not queue.batches:
+                del self._queues[queue.part]
+        else:
+            topic, partition = queue.part
+            needs = [Permission("Write", "topic", topic)]
+            action = f"write to {topic}-{partition}"
+            error = refusal(row.error_code, action, row.error_message, needs=needs)
+            if not error.retriable:
+                raise DeliveryError(topic, error)
+            self._retry(queue, error)
+
+    def _retry(self, queue: _Queue, error: ClientError | None) -> None:
+        queue.rewind()
+        queue.error, queue.backoff_s = error, next_backoff_s(queue.backoff_s)
+        queue.due_s = time.monotonic() + queue.backoff_s
+        if error is None or error.code != "CONCURRENT_TRANSACTIONS":
+            self.brokers.refresh()
+
+    def _check_stalls(self) -> None:
+        now_s = time.monotonic()
+        if now_s < self._next_look_s:
+            return
+        self._next_look_s = now_s + STALL_S
+        for (topic, partition), queue in self._queues.items():
+            if 0 < self.partition_count(topic) <= partition:  # It was created again, smaller.
+                gone = refusal(
+                    ErrorCode.unknown_topic_or_partition, f"write to {topic}-{partition}"
+                )
+                raise DeliveryError(topic, gone)
+            error = queue.error or (self._call and self._call.error)
+            if now_s >= queue.batches[0].added_s + self._delivery_timeout_s:
+                reason = error or self.brokers.last_error or "no broker responds"
+                text = f"records for {topic}-{partition} were not written in time: {reason}"
+                raise DeliveryError(topic, ClientError(text, code=TIMED_OUT))
+            if error and queue.backoff_s >= STALL_S:
+                log.warning("%s; trying again", error, extra=RARELY)
+        if any(flight.pending.sent_s < now_s - STALL_S for flight in self._flights):
+            self.brokers.refresh()  # A dead machine is silent, and may have a successor already.
+
+    def _check_missing(self, name: str, code: ErrorCode) -> None:
+        needs = [Permission("Write", "topic", name)]
+        error = refusal(code or ErrorCode.leader_not_available, f"write to {name}", needs=needs)
+        if not error.retriable:
+            raise DeliveryError(name, error)
+        now_s = time.monotonic()
+        if code is not ErrorCode.unknown_topic_or_partition:
+            self._missing_since_s.pop(name, None)
+        elif now_s >= self._missing_since_s.setdefault(name, now_s) + self._topic_wait_s:
+            del self._missing_since_s[name]
+            raise DeliveryError(name, ClientError(str(error), code=TOPIC_NOT_FOUND))
+
+
+def _has_next(queue: _Queue) -> bool:
+    return queue.sent_count < min(queue.window, len(queue.batches))
