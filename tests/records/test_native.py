@@ -6,6 +6,7 @@ import gc
 import sys
 import tracemalloc
 from dataclasses import replace
+from itertools import pairwise
 
 import pyarrow as pa
 import pytest
@@ -147,12 +148,13 @@ def test_damaged_batches_are_judged_as_the_python_codec_judges_them() -> None:
 def test_nothing_leaks() -> None:
     tracemalloc.start()
     try:
-        fuzz(seed=2, rounds=300)
-        gc.collect()  # ctypes makes a class for each size of array.
-        before, _ = tracemalloc.get_traced_memory()
-        fuzz(seed=2, rounds=300)
-        gc.collect()
-        assert tracemalloc.get_traced_memory()[0] - before < 5_000
+        sizes = []
+        for _ in range(4):
+            fuzz(seed=2, rounds=300)
+            gc.collect()  # ctypes makes a class for each size of array.
+            sizes.append(tracemalloc.get_traced_memory()[0])
+        # A leak shows in every round. One of Python's own tables may grow in some.
+        assert min(after - before for before, after in pairwise(sizes)) < 5_000
     finally:
         tracemalloc.stop()
 
