@@ -47,6 +47,9 @@ def natively_read(batch: bytes, first_offset: int = 0) -> list[Record]:
     except ValueError:
         assert found == ["earlier"]
         raise
+    for one in found[1:]:
+        stamp, value = one.timestamp()[1].to_bytes(8, signed=True), one.value()
+        assert one.stamped_value() == (None if value is None else stamp + value)
     return [
         Record(one.key(), one.value(), tuple(one.headers() or ()), one.timestamp()[1], one.offset())
         for one in found[1:]

@@ -111,6 +111,18 @@ static PyObject *get_headers(PyObject *object, PyObject *Py_UNUSED(_)) {
     return headers;
 }
 
+static PyObject *get_stamped_value(PyObject *object, PyObject *Py_UNUSED(_)) {
+    Message *self = (Message *)object;
+    if (self->value == Py_None) return Py_NewRef(Py_None);
+    Py_ssize_t size = PyBytes_Size(self->value);
+    PyObject *stamped = PyBytes_FromStringAndSize(NULL, 8 + size);
+    if (stamped == NULL) return NULL;
+    uint8_t *data = (uint8_t *)PyBytes_AsString(stamped);
+    for (int i = 0; i < 8; i++) data[i] = (uint8_t)((uint64_t)self->timestamp_ms >> (56 - 8 * i));
+    memcpy(data + 8, PyBytes_AsString(self->value), (size_t)size);
+    return stamped;
+}
+
 static PyObject *set_value(PyObject *object, PyObject *value) {
     if (value != Py_None && !PyBytes_CheckExact(value))
         return PyErr_Format(PyExc_TypeError, "a value must be bytes or None");
@@ -127,6 +139,7 @@ static PyMethodDef methods[] = {
     {"offset", get_offset, METH_NOARGS, NULL},
     {"key", get_key, METH_NOARGS, NULL},
     {"value", get_value, METH_NOARGS, NULL},
+    {"stamped_value", get_stamped_value, METH_NOARGS, NULL},
     {"timestamp", get_timestamp, METH_NOARGS, NULL},
     {"headers", get_headers, METH_NOARGS, NULL},
     {"error", get_error, METH_NOARGS, NULL},

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 
 from .store import Change, StorePosition
 
@@ -25,7 +25,7 @@ class MemoryStore:
             if (value := self._values.get(key)) is not None:
                 yield key, value
 
-    def write(self, changes: Sequence[Change], position: StorePosition) -> None:
+    def write(self, changes: Collection[Change], position: StorePosition) -> None:
         for key, value in changes:
             if value is None:
                 self._values.pop(key, None)

@@ -17,7 +17,7 @@ import os
 import shutil
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -109,15 +109,14 @@ class RocksStore:
         finally:
             found = None  # a traceback could keep the iterator alive, and with it RocksDB open
 
-    def write(self, changes: Sequence[Change], position: StorePosition) -> None:
+    def write(self, changes: Collection[Change], position: StorePosition) -> None:
         batch = self._write_batch(raw_mode=True)
-        put, delete = batch.put, batch.delete
         for key, value in changes:
             if value is None:
-                delete(_DATA + key)
+                batch.delete(_DATA + key)
             else:
-                put(_DATA + key, value)
-        put(_POSITION_KEY, msgspec.msgpack.encode(position))
+                batch[_DATA + key] = value  # faster than `put`
+        batch[_POSITION_KEY] = msgspec.msgpack.encode(position)
         try:
             if self._is_loading:
                 self._wait_for_room()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 from typing import Protocol
 
 import msgspec
@@ -46,7 +46,7 @@ class Store(Protocol):
         """Keys from `begin` on and below `end` (exclusive; None: to the last), in order."""
         ...
 
-    def write(self, changes: Sequence[Change], position: StorePosition) -> None:
+    def write(self, changes: Collection[Change], position: StorePosition) -> None:
         """Apply changes and position together."""
         ...
 

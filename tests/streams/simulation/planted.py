@@ -54,8 +54,8 @@ BUGS = {
     # Restore
     "a restore skips deletes": Bug(
         "runtime.restoring.changelog:Restoring.apply",
-        "if key is None:",
-        "if key is None or message.value() is None:",
+        "rows.items()",
+        "[row for row in rows.items() if row[1] is not None]",
     ),
     "a restore ends after its first batch": Bug(
         "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 
 from flowlog.streams.errors import StateError
 from flowlog.streams.state.memory import MemoryStore
@@ -17,7 +17,7 @@ class DiskStore(MemoryStore):
         self.is_open = False
         self._undo: list[tuple[list[Change], StorePosition]] = []
 
-    def write(self, changes: Sequence[Change], position: StorePosition) -> None:
+    def write(self, changes: Collection[Change], position: StorePosition) -> None:
         assert self.is_open, "a closed store is written"
         self._undo.append(([(key, self.get(key)) for key, _ in changes], self.position()))
         super().write(changes, position)

@@ -13,9 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.records.native import codec
 from flowlog.streams.formats import NewerFormatError
-from flowlog.streams.state.entry import pack_timestamp
-from flowlog.streams.state.store import Change, Store, StorePosition
+from flowlog.streams.state.entry import pack_timestamp, unpack_value
+from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 from flowlog.streams.windows.stored import restored_key
@@ -65,7 +66,6 @@ class Restoring:
 
     def __init__(self, node: StoreNode, store: Store, stream_time_ms: int) -> None:
         """`stream_time_ms`: the task's stream time at its last commit."""
-        self.applied_count = 0
         self._store = store
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
@@ -76,21 +76,13 @@ class Restoring:
         """Write a batch of changelog records to the store."""
         if not messages:
             return
-        changes: list[Change] = []
-        append, key_of = changes.append, self._key_of
-        for message in messages:  # hot loop: a million messages is typical
-            key = message.key()
-            if key is None:
-                continue
-            value = message.value()
-            if key == INPUTS_KEY:
-                self._inputs = decode_inputs(value)
-                continue
-            if key_of is not None:
-                key = key_of(key)
-            append((key, None if value is None else pack_timestamp(message.timestamp()[1]) + value))
-        self.applied_count += len(changes)
-        self._store.write(changes, self._position(messages[-1].offset() + 1))
+        rows = _latest_rows(messages)
+        rows.pop(None, None)
+        if (inputs := rows.pop(INPUTS_KEY, None)) is not None:
+            self._inputs = decode_inputs(unpack_value(inputs)[1])
+        if self._key_of is not None:
+            rows = dict(zip(map(self._key_of, rows), rows.values(), strict=True))
+        self._store.write(rows.items(), self._position(messages[-1].offset() + 1))
 
     def finish(self, end_offset: int, now_ms: int) -> None:
         """All records have been applied, and the changelog ends at `end_offset`."""
@@ -105,3 +97,15 @@ class Restoring:
             stream_time_ms=self._stream_time_ms,
             inputs=self._inputs,
         )
+
+
+def _latest_rows(messages: Sequence[Any]) -> dict[Any, bytes | None]:
+    """Each key's last value, as a store holds it. A million messages is typical."""
+    if codec is not None and type(messages[0]) is codec.Message:
+        return {one.key(): one.stamped_value() for one in messages}
+    return {
+        one.key(): None
+        if (value := one.value()) is None
+        else pack_timestamp(one.timestamp()[1]) + value
+        for one in messages
+    }
