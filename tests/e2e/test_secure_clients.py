@@ -7,7 +7,7 @@ import json
 import logging
 import shlex
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,14 +18,18 @@ from joserfc.jwk import ECKey
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
+from flowlog.client.direct.fetcher import Fetcher
 from flowlog.client.groups import describe_group
+from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
+from flowlog.config.file import load_config
 from flowlog.errors import FlowlogError
 from flowlog.ports import free_ports
 from flowlog.security.authority import Authority
 from flowlog.testing.broker_process import BrokerProcess
 from tests.cli.conftest import _as_if_alone as _as_if_alone
 from tests.cli.conftest import run as run
+from tests.client.direct.test_fetcher import Reading
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.waiting import wait_until
 
@@ -221,6 +225,20 @@ def test_commands_and_workers_work_with_each_login(flowlog, tmp_path, profile):
     assert topic in flowlog(f"groups describe {profile} {chosen}")
     assert f"{profile}-" in flowlog(f"txn list {chosen}")
     assert "127.0.0.1" in flowlog(f"cluster info {chosen}")
+
+
+@pytest.mark.parametrize("profile", ["scram-512", "plain", "token", "certificate", "ada"])
+def test_the_fetcher_reads_with_each_login_what_the_acls_allow(flowlog, profile):
+    part, value = (f"fetched-{profile}", 0), "x" * 300_000  # many TLS records
+    flowlog(f"topics create {part[0]} --partitions 1")
+    flowlog(f"produce {part[0]}", stdin=f"{value}\n")
+    with closing(Fetcher(resolve_settings(file=load_config(profile=profile)))) as fetcher:
+        fetcher.assign({part: 0})
+        reading = Reading(fetcher)
+        if profile == "ada":
+            assert reading.failure().code == "NOT_ALLOWED"
+        else:
+            assert reading.values_to(1, part) == [value.encode()]
 
 
 @pytest.mark.slow

@@ -73,21 +73,45 @@ def write(bootstrap, topic, values):
     assert not any(failures)
 
 
+def read_directly(bootstrap, parts, size_bytes):
+    settings = ClientSettings(bootstrap, {"max.partition.fetch.bytes": size_bytes})
+    with closing(Fetcher(settings)) as fetcher:
+        fetcher.assign(dict.fromkeys(parts, BEGINNING))
+        reading = Reading(fetcher)
+        reading.until(lambda: len(reading.ends) == len(parts))
+    assert not reading.jumps + reading.errors
+    return reading.records, reading.ends
+
+
+def compare_readers(bootstrap, parts):
+    """Return the records of the first partition. A late marker or the cleaner may change the log."""
+    deadline_s = time.monotonic() + DEADLINE_S
+    while True:
+        expected = read_with_librdkafka(bootstrap, parts)
+        found = [read_directly(bootstrap, parts, size_bytes) for size_bytes in (1, 2000, 2**20)]
+        if read_with_librdkafka(bootstrap, parts) == expected:
+            assert found == [expected] * 3
+            return expected[0][parts[0]]
+        assert time.monotonic() < deadline_s
+
+
 @pytest.mark.thorough
 def test_it_reads_what_librdkafka_reads(flowlog_broker, flowlog_topic):  # noqa: F811
     bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(partitions=2)
-    parts = [(topic, 0), (topic, 1)]
     write_transactions(bootstrap, topic, random.Random(1))
-    for size_bytes in 1, 2000, 2**20:
-        settings = ClientSettings(bootstrap, {"max.partition.fetch.bytes": size_bytes})
-        with closing(Fetcher(settings)) as fetcher:
-            fetcher.assign(dict.fromkeys(parts, BEGINNING))
-            reading = Reading(fetcher)
-            reading.until(
-                lambda r=reading: r.ends == r.fetcher.seen_ends(parts) and len(r.ends) == 2
-            )
-        assert (reading.records, reading.ends) == read_with_librdkafka(bootstrap, parts)
-        assert 100 < len(reading.records[parts[0]]) < reading.ends[parts[0]] - 100
+    records = compare_readers(bootstrap, [(topic, 0), (topic, 1)])
+    assert 100 < len(records) < records[-1].offset - 100
+
+
+@pytest.mark.slow
+def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):  # noqa: F811
+    config = {"cleanup.policy": "compact", "segment.ms": "50", "min.cleanable.dirty.ratio": "0"}
+    bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(**config)
+    write_transactions(bootstrap, topic, random.Random(1))
+    deadline_s = time.monotonic() + 2 * DEADLINE_S
+    while len(records := compare_readers(bootstrap, [(topic, 0)])) > 250:  # of 200 keys
+        assert time.monotonic() < deadline_s
+    assert len(records) > 100
 
 
 def test_a_recreated_topic_is_noticed(flowlog_broker, flowlog_topic):  # noqa: F811
