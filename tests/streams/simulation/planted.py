@@ -56,6 +56,7 @@ BUGS = {
         "runtime.restoring.changelog:Restoring.apply",
         "rows.items()",
         "[row for row in rows.items() if row[1] is not None]",
+        10,
     ),
     "a restore ends after its first batch": Bug(
         "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end"
