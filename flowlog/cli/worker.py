@@ -14,7 +14,13 @@ import click
 from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
-from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
+from flowlog.config.sections import (
+    DEFAULT_HTTP,
+    TRANSPORTS,
+    WORKER_VARIABLES,
+    WorkerSettings,
+    worker_settings,
+)
 from flowlog.errors import FlowlogError
 from flowlog.logs import say
 from flowlog.web.server import parse_http
@@ -67,6 +73,12 @@ class WorkerCommand(ProcessCommand):
     envvar=WORKER_VARIABLES["standbys"],
     help="Keep standby replicas of the tables that this worker would take over.",
 )
+@click.option(
+    "--transport",
+    type=click.Choice(TRANSPORTS),
+    envvar=WORKER_VARIABLES["transport"],
+    help="The client that reads and writes records (default auto: direct, where it can be used).",
+)
 def command(
     app: str,
     processes: int,
@@ -74,11 +86,12 @@ def command(
     state_memory: str | None,
     http: str | None,
     standbys: bool,
+    transport: str | None,
 ) -> int:
     """Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C."""
     children.end_with_parent()
     given = WorkerSettings(
-        state_dir, DEFAULT_HTTP if http is None else http, state_memory, standbys
+        state_dir, DEFAULT_HTTP if http is None else http, state_memory, standbys, transport
     )
     own = worker_settings(options.current().config(), given)
     assert own.http is not None
@@ -134,6 +147,8 @@ def child_arguments(app: str, number: int, own: WorkerSettings) -> list[str]:
     arguments += ["--state-dir", str(Path(own.state_dir or "flowlog-state") / f"worker-{number}")]
     if own.state_memory is not None:
         arguments += ["--state-memory", own.state_memory]
+    if own.transport is not None:
+        arguments += ["--transport", own.transport]
     return arguments + _common_arguments(options.current())
 
 

@@ -16,7 +16,9 @@ WORKER_VARIABLES: Final = {
     "state_memory": "FLOWLOG_STATE_MEMORY",
     "http": "FLOWLOG_WORKER_HTTP",
     "standbys": "FLOWLOG_STANDBYS",
+    "transport": "FLOWLOG_TRANSPORT",
 }
+TRANSPORTS: Final = ("auto", "direct", "librdkafka")
 HTTP_VARIABLES: Final = {
     "token": "FLOWLOG_HTTP_TOKEN",
     "token_file": "FLOWLOG_HTTP_TOKEN_FILE",
@@ -50,6 +52,7 @@ class WorkerSettings:
     http: str | None = None
     state_memory: str | None = None
     standbys: bool = False
+    transport: str | None = None
 
 
 def worker_settings(file: ConfigFile, given: WorkerSettings) -> WorkerSettings:
@@ -70,6 +73,7 @@ def worker_settings(file: ConfigFile, given: WorkerSettings) -> WorkerSettings:
         http=http,
         state_memory=given.state_memory or found.get("state_memory"),
         standbys=given.standbys or standbys,
+        transport=given.transport or found.get("transport"),
     )
 
 

@@ -1,7 +1,7 @@
 """What a worker needs of a cluster and of the machine.
 
-`runtime/kafka` implements these protocols with librdkafka, and `runtime/memory` in memory. The rest of
-the runtime knows only the protocols, so `app.test()` and the simulation run the code that a worker
+`runtime/kafka` implements these protocols with librdkafka, `runtime/direct` in whole batches, and
+`runtime/memory` in memory. The rest of the runtime knows only the protocols, so `app.test()` and the simulation run the code that a worker
 runs. Unless a method says otherwise, it raises `ClientError` when the cluster refuses or is away.
 """
 
@@ -138,13 +138,16 @@ class GroupInput(Protocol):
     """A member of the app's group. It reads committed records only."""
 
     is_assigned: bool
-    last_error_s: float
-    """When a broker was last unreachable; the worker's backlog is unknown at such times."""
     poll_interval_s: float
     """The group drops a member that does not poll for this long."""
     is_incremental: bool
     """Whether a rebalance moves only some partitions instead of revoking all of them."""
     assignor: str
+
+    @property
+    def last_error_s(self) -> float:
+        """When a broker was last unreachable; the worker's backlog is unknown at such times."""
+        ...
 
     def subscribe(self, listener: GroupListener) -> None:
         """Join the group."""

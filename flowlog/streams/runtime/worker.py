@@ -1,6 +1,6 @@
 """A worker: runs an app against a cluster, starts again after errors that pass, and serves queries.
 
-The thread that calls `run` does the work; see `TaskLoop`. Other threads include librdkafka's, the
+The thread that calls `run` does the work; see `TaskLoop`. Other threads include the client's, the
 restorer, an event loop for async steps, the HTTP server, the sampler and the watchdog.
 """
 
@@ -30,6 +30,9 @@ from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import missing_snapshots, wait_for_snapshot
+from flowlog.streams.runtime.direct.choice import Choice, choose_transport
+from flowlog.streams.runtime.direct.group_input import InterpreterHeldError
+from flowlog.streams.runtime.direct.transport import DirectTransport
 from flowlog.streams.runtime.kafka.login_watch import LoginWatch
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.queries.http_server import HttpServer
@@ -83,6 +86,7 @@ class Worker:
         open_store: OpenStore | None = None,
         state_memory: str | None = None,
         access: HttpSettings | None = None,
+        transport: str | None = None,
     ) -> None:
         """Nothing connects yet.
 
@@ -98,9 +102,11 @@ class Worker:
             state_memory: the memory budget for all tables, such as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB if None.
             access: the token and TLS of the workers' HTTP ports; as configured if None.
+            transport: "auto", "direct" or "librdkafka"; `FLOWLOG_TRANSPORT` or "auto" if None.
 
         Raises:
-            ConfigError: `state_memory` is not a valid size, or a source needs an HTTP port.
+            ConfigError: `state_memory` is not a valid size, a source needs an HTTP port, or the
+                transport cannot be used.
         """
         self._app = app
         self._name = app.topology().app
@@ -114,7 +120,8 @@ class Worker:
         self.access = settings.http
         self._logins = LoginWatch(settings, lambda: self._transport.cluster.known_addresses())
         settings = dataclasses.replace(settings, on_refused_login=self._logins.note_refusal)
-        self._transport: KafkaTransport = KafkaTransport(settings)
+        self._choice = choose_transport(settings, transport or os.environ.get("FLOWLOG_TRANSPORT"))
+        self._transport: KafkaTransport = open_transport(settings, self._choice)
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
@@ -178,7 +185,12 @@ class Worker:
                 log.warning("%s: %s", self._name, error)
                 settings = self._transport.settings
                 longer = {**settings.properties, "max.poll.interval.ms": str(error.interval_ms)}
-                self._transport = KafkaTransport(dataclasses.replace(settings, properties=longer))
+                settings = dataclasses.replace(settings, properties=longer)
+                self._transport = open_transport(settings, self._choice)
+            except InterpreterHeldError as error:
+                log.warning("%s: %s", self._name, error)
+                self._choice = Choice("a call held the interpreter for too long")
+                self._transport = open_transport(self._transport.settings, self._choice)
             except RegistryError as error:  # in another thread than the tasks', which has no limit
                 if not error.may_pass:
                     raise
@@ -212,7 +224,8 @@ class Worker:
             if not session.has_joined:
                 self._wait_for_snapshots(session, awaited)
                 return
-            log.info("%s: worker started on %s", self._name, self._transport.settings.bootstrap)
+            bootstrap = self._transport.settings.bootstrap
+            log.info("%s: worker started on %s with %s", self._name, bootstrap, self._choice)
             while not session.is_over:
                 self._follow_connectors(session)
                 session.loop.step()
@@ -355,6 +368,11 @@ class Worker:
         return self._has_started and self.unready_reason() is None
 
 
+def open_transport(settings: ClientSettings, choice: Choice) -> KafkaTransport:
+    """Nothing connects yet."""
+    return (DirectTransport if choice.is_direct else KafkaTransport)(settings)
+
+
 def configure(
     bootstrap: str | None,
     properties: Mapping[str, Any] | None,
@@ -377,6 +395,7 @@ def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) 
         standbys=own.standbys,
         state_memory=own.state_memory,
         access=settings.http,
+        transport=own.transport,
     )
 
 

@@ -1,4 +1,4 @@
-"""What `ports` promises. librdkafka on a broker and the cluster in memory pass the same tests."""
+"""What `ports` promises. Both clients on a broker, and the cluster in memory, pass the same tests."""
 
 import threading
 import time
@@ -11,6 +11,7 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import RecordTooLargeError
+from flowlog.streams.runtime.direct.transport import DirectTransport
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
@@ -145,6 +146,8 @@ KAFKA = pytest.mark.e2e, pytest.mark.thorough
         "memory, classic",
         pytest.param("kafka", marks=KAFKA),
         pytest.param("kafka, classic", marks=KAFKA),
+        pytest.param("direct", marks=KAFKA),
+        pytest.param("direct, classic", marks=KAFKA),
     ]
 )
 def site(request):
@@ -155,7 +158,7 @@ def site(request):
         classic = {"group.protocol": "classic", "heartbeat.interval.ms": "100"}
         bootstrap = request.getfixturevalue("flowlog_broker").bootstrap
         settings = ClientSettings(bootstrap=bootstrap, properties=classic if is_classic else {})
-        transport = KafkaTransport(settings)
+        transport = (DirectTransport if "direct" in request.param else KafkaTransport)(settings)
     with ExitStack() as stack:
         yield Site(transport, stack)
 

@@ -41,7 +41,7 @@ class Run:
         self.open = set()
         for name in OPENERS:
             patch.setattr(self.transport, name, self._tracked(getattr(self.transport, name)))
-        patch.setattr(module, "KafkaTransport", lambda _: self.transport)
+        patch.setattr(module, "open_transport", lambda *_: self.transport)
         patch.setattr(module, "RESTART_PAUSE_S", 0)
         self.worker = module.Worker(
             app, bootstrap="a:1", open_store=self.disk.open_store, **options

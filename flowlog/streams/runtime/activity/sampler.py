@@ -16,6 +16,7 @@ from types import CodeType, FrameType, FunctionType
 from typing import Final
 
 from flowlog.streams.runtime.committer import Committer
+from flowlog.streams.runtime.direct.group_input import DirectInput
 from flowlog.streams.runtime.kafka.group_reader import GroupReader
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.async_stage import AsyncStage
@@ -35,9 +36,10 @@ def _methods(*classes: type) -> frozenset[CodeType]:
 
 _STAGES: Final = _methods(OperatorStage, AsyncStage)
 _LOOK_AHEAD: Final = _methods(LookAhead)
-_OUTSIDE_STEPS: Final = {GroupReader.poll.__code__: "polling"} | dict.fromkeys(
-    _methods(Committer), "committing"
-)
+_OUTSIDE_STEPS: Final = {
+    **dict.fromkeys((GroupReader.poll.__code__, DirectInput.poll.__code__), "polling"),
+    **dict.fromkeys(_methods(Committer), "committing"),
+}
 
 
 def place_of(frame: FrameType | None) -> tuple[str, str | None]:

@@ -9,7 +9,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.committed import OffsetReader
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import TopicIdentity, describe_topics
-from flowlog.streams.runtime.ports import Committed, TopicPart
+from flowlog.streams.runtime.ports import Committed, PartitionReader, TopicPart
 
 from .partition_reader import KafkaPartitionReader
 from .positions import TaskPosition, committed_positions
@@ -48,7 +48,7 @@ class KafkaView:
     def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
         return committed_positions(self._cluster, group)
 
-    def open_reader(self, *, is_strict: bool = False) -> KafkaPartitionReader:
+    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
         return KafkaPartitionReader(self._cluster.settings, is_strict=is_strict)
 
     def close(self) -> None:

@@ -36,7 +36,7 @@ _REFUSALS: Final = (
 )
 
 # The time to detect a killed worker. Brokers require at least 6 seconds for classic groups.
-_CLASSIC: Final = {
+CLASSIC_SETTINGS: Final = {
     "partition.assignment.strategy": "range",
     "session.timeout.ms": 6_000,
     "heartbeat.interval.ms": 250,  # how far apart workers may learn of a rebalance
@@ -64,9 +64,9 @@ class GroupProtocol(Enum):
     def librdkafka(self, settings: ClientSettings, own: Mapping[str, Any]) -> dict[str, Any]:
         """A member's config. With the consumer protocol, timeouts are set on the group."""
         if self is GroupProtocol.CLASSIC:
-            return settings.librdkafka({**_CLASSIC, **own, "group.protocol": self.value})
+            return settings.librdkafka({**CLASSIC_SETTINGS, **own, "group.protocol": self.value})
         config = settings.librdkafka(own)
-        for name in _CLASSIC:
+        for name in CLASSIC_SETTINGS:
             config.pop(name, None)
         return {**config, "group.protocol": self.value, "group.remote.assignor": ASSIGNOR}
 

@@ -18,38 +18,30 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import (
     NOT_ALLOWED,
-    ClientError,
     client_error,
     code_of,
-    is_transient,
     reading_error,
 )
 from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.ports import (
     BATCH_RECORDS,
-    OFFSET_UNKNOWN,
     Committed,
     GroupListener,
     Polled,
     TopicPart,
 )
-from flowlog.streams.runtime.start_offsets import StartOffsets
 from flowlog.streams.topology.topology import Topology
 
-from .abandoned_commits import end_abandoned_commits
-from .group_protocol import GroupProtocol, is_waiting_for
+from .group_input import COMMITTED_TIMEOUT_S, POLL_INTERVAL_MS, ClusterInput
+from .group_protocol import GroupProtocol
 from .leader_watch import LeaderWatch
 from .sender import SILENT_BROKER_MS
 from .watched_consumer import WatchedConsumer
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
-COMMITTED_TIMEOUT_S: Final = 10.0
-RETRY_PAUSE_S: Final = 0.2
-POLL_INTERVAL_MS: Final = 300_000
 GIVE_BACK_S: Final = 10.0
-OFFSET_BEGINNING: Final = -2
 _NOT_FETCHING: Final = ("_STATE", "_PREV_IN_PROGRESS")
 """librdkafka's seek errors for a partition not yet fetched; it will start at its first offset."""
 _SETTINGS: Final = {
@@ -71,36 +63,26 @@ _SETTINGS: Final = {
 }
 
 
-class GroupReader:
-    """See `GroupInput`. Used by the task thread only."""
+class GroupReader(ClusterInput):
+    """A `GroupInput` on librdkafka."""
 
     def __init__(
         self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
     ) -> None:
-        """`stop`: a broker that is away is waited for until this is set."""
         from confluent_kafka import Consumer
 
-        settings = cluster.settings
-        self._topics = list(topology.source_topics())
-        self.is_assigned = not self._topics  # A pattern may match nothing yet.
-        self.is_incremental, self.assignor = protocol.is_incremental, protocol.assignor
+        super().__init__(cluster, protocol, topology, stop)
         self.membership: Any = None
         """The group metadata as of the last assignment. Commits must use it: an evicted worker has
         no member id, and the broker accepts commits without one from anybody. With it, the group
         rejects a commit for partitions that it has reassigned (KIP-1251)."""
         self._member_id = ""
         self.last_error_s = -inf
-        self._stop = stop
-        self._group = topology.app
         self._log = ConsumerLog()
         own = {"group.id": self._group, "error_cb": self._note_error, "logger": self._log}
-        consumer = new_client(Consumer, protocol.librdkafka(settings, {**_SETTINGS, **own}))
-        self.poll_interval_s = settings.number("max.poll.interval.ms", POLL_INTERVAL_MS) / 1000
+        consumer = new_client(Consumer, protocol.librdkafka(cluster.settings, {**_SETTINGS, **own}))
         self.consumer = WatchedConsumer(consumer, group_wait_s=self.poll_interval_s)
-        self._quick_cluster = cluster.quick()
         self._leaders = LeaderWatch(cluster)
-        self._starts = StartOffsets(topology)
-        self._listener: GroupListener
         self._is_in_callback = self._is_closed = False
         self._callback_error: Exception | None = None
 
@@ -124,20 +106,6 @@ class GroupReader:
         if skipped := self._log.take_skipped():
             self._report_skipped(skipped)
         return self._split(messages)
-
-    def _report_skipped(self, skipped: Mapping[TopicPart, int]) -> None:
-        """Log deleted records, unless another worker processed them while this one was frozen."""
-        committed = {}
-        with suppress(ClientError):
-            committed = {(p.topic, p.partition): p.offset for p in self.committed(skipped)}
-        for part, offset in skipped.items():
-            if committed.get(part, OFFSET_UNKNOWN) <= offset:
-                log.error(
-                    "%s-%d no longer has offset %d, which the app was to read next, so its results"
-                    " may lack records. Check the topic's retention",
-                    *part,
-                    offset,
-                )
 
     def keep_alive(self) -> None:
         """Restart the poll interval. Asking for no message runs no callback either.
@@ -183,9 +151,6 @@ class GroupReader:
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         self._leaders.ask_now(parts)
-
-    def is_group_waiting(self) -> bool:
-        return is_waiting_for(self._quick_cluster, self._group, self._member_id)
 
     def _note_error(self, _: Any) -> None:
         self.last_error_s = time.monotonic()
@@ -312,41 +277,19 @@ class GroupReader:
         with self._in_callback():
             self.membership = self.consumer.consumer_group_metadata()
             self._note_member_id()
-            new = _parts(partitions)
-            assigned = [*map(self._starts.usable, self._wait_for_committed(new))]
-            committed = {(one.topic, one.partition): one.offset for one in assigned}
-            waiting = set(self._listener.on_assigned(assigned))
-            starts = [self._start_position(p, committed.get(p, OFFSET_UNKNOWN)) for p in new]
-            if self.is_incremental:
-                self.consumer.incremental_assign(starts)
-            else:
-                self.consumer.assign(starts)
-            self.pause([part for part in new if part in waiting or part not in committed])
-            earlier = committed.keys() - set(new)
-            self.read_again({part: committed[part] for part in earlier})
-            self.resume(earlier - waiting)
-            self.is_assigned = True
+            self._take_partitions(_parts(partitions))
 
-    def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
-        """The partitions to start and their committed offsets; retries while a broker is down.
-
-        Raises:
-            ClientError: it refuses, or the worker has to stop.
-        """
-        while True:
-            try:
-                return self.committed(self._listener.before_assigned(list(parts)))
-            except ClientError as error:
-                if not is_transient(error) or self._stop.wait(RETRY_PAUSE_S):
-                    raise
-                log.warning("cannot start the assigned partitions yet: %s", error)
-            end_abandoned_commits(self._quick_cluster, self._group)
+    def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
+        starts = [self._start_position(part, offset) for part, offset in offsets.items()]
+        if self.is_incremental:
+            self.consumer.incremental_assign(starts)
+        else:
+            self.consumer.assign(starts)
 
     def _start_position(self, part: TopicPart, offset: int) -> Any:
         from confluent_kafka import TopicPartition
 
-        is_first = offset < 0 and self._starts.is_from_start(part[0])
-        return TopicPartition(*part, OFFSET_BEGINNING if is_first else offset)
+        return TopicPartition(*part, self._start_offset(part, offset))
 
     def _revoke(self, _consumer: Any, partitions: Sequence[Any]) -> None:
         self.is_assigned = self.is_incremental

@@ -31,7 +31,7 @@ SILENT_S: Final = 0.75
 TIMEOUT_S: Final = 3.0
 RECONNECT_S: Final = 5.0
 WARN_S: Final = 30.0
-_CUT_OFF: Final = (
+CUT_OFF: Final = (
     "nothing could be fetched from %s-%d for %d s, so its task waits. If flowlog cluster health finds"
     " no problem and this worker can reach the brokers, restart it"
 )
@@ -76,7 +76,7 @@ class LeaderWatch:
             leaders_end, answered_s = self._answers.get(part, (0, -inf))
             current_s[part] = max(known_s, answered_s) if leaders_end <= end else known_s
             if now_s - current_s[part] > WARN_S > now_s - self._checked_s:
-                log.warning(_CUT_OFF, *part, now_s - current_s[part], extra=RARELY)
+                log.warning(CUT_OFF, *part, now_s - current_s[part], extra=RARELY)
         self._seen_ends, self._checked_s, self._current_s = seen_ends, now_s, current_s
         if seen_ends and self._thread is None:
             self._thread = threading.Thread(target=self._work, name="flowlog-leaders", daemon=True)

@@ -15,7 +15,7 @@ from flowlog.streams.runtime.admin.matches import MatchWatch
 from flowlog.streams.runtime.admin.starting import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
-from flowlog.streams.runtime.ports import TopicPart, Work
+from flowlog.streams.runtime.ports import GroupInput, Output, TopicPart, Work
 from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.runtime.threads import WorkThread
 from flowlog.streams.topology.definition import Definition, define
@@ -58,14 +58,12 @@ class KafkaTransport:
         topology = dataclasses.replace(topology, sorted_before=inventory.sorted_topics)
         return KafkaTopics(self.cluster, topology, counts, inventory.definitions)
 
-    def open_output(
-        self, app: str, *, is_transactional: bool, stop: threading.Event
-    ) -> KafkaSender:
+    def open_output(self, app: str, *, is_transactional: bool, stop: threading.Event) -> Output:
         if is_transactional:
             return TransactionalSender(self.settings, app, is_stopping=stop.is_set)
         return KafkaSender(self.settings)
 
-    def open_input(self, topology: Topology, stop: threading.Event) -> GroupReader:
+    def open_input(self, topology: Topology, stop: threading.Event) -> GroupInput:
         return GroupReader(self.cluster, prepare_group(self.cluster, topology), topology, stop)
 
 

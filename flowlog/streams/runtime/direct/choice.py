@@ -1,0 +1,47 @@
+"""Chooses between the direct transport and librdkafka."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from flowlog.client.direct.settings import unsupported
+from flowlog.client.settings import ClientSettings
+from flowlog.config.sections import TRANSPORTS
+from flowlog.errors import ConfigError
+from flowlog.records import native
+
+DEFAULT: Final = "librdkafka"
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """`reason` says why it is librdkafka; it is empty for the direct transport."""
+
+    reason: str = ""
+
+    @property
+    def is_direct(self) -> bool:
+        return not self.reason
+
+    def __str__(self) -> str:
+        return f"librdkafka ({self.reason})" if self.reason else "the direct transport"
+
+
+def choose_transport(settings: ClientSettings, wanted: str | None) -> Choice:
+    """`wanted` is one of `TRANSPORTS`, or None for the default.
+
+    Raises:
+        ConfigError: it is none of these, or it is "direct" and that cannot be used.
+    """
+    wanted = wanted or DEFAULT
+    if wanted not in TRANSPORTS:
+        raise ConfigError(f"transport must be one of {', '.join(TRANSPORTS)}, not {wanted!r}")
+    if wanted == "librdkafka":
+        return Choice("it was selected")
+    reason = native.why_missing
+    if not reason and (name := unsupported(settings)):
+        reason = f"the direct transport does not support this {name}"
+    if reason and wanted == "direct":
+        raise ConfigError(f"transport is direct, but {reason}", hint="leave the option out")
+    return Choice(reason)
