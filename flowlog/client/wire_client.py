@@ -29,6 +29,7 @@ RETRIABLE: Final = frozenset(
         ErrorCode.coordinator_load_in_progress,
         ErrorCode.not_coordinator,
         ErrorCode.not_leader_or_follower,
+        ErrorCode.unstable_offset_commit,
     }
 )
 

@@ -33,6 +33,7 @@ class RunningWorker:
         *,
         http: str = "127.0.0.1:0",
         standbys: bool = False,
+        transport: str | None = None,
         **client_config: str,
     ) -> None:
         self.error: BaseException | None = None
@@ -44,6 +45,7 @@ class RunningWorker:
             http=http,
             client_config=client_config,
             standbys=standbys,
+            transport=transport,
         )
         self.thread = threading.Thread(target=self._run)
 

@@ -19,7 +19,7 @@ from flowlog.logs import escaped, shortened
 from flowlog.text_files import data_path
 
 from .findings import Finding, guarded, of_error
-from .installation import check_programs, check_state_dir
+from .installation import check_programs, check_state_dir, check_transport
 
 COLUMNS: Final = tuple(map(Column, ("area", "check", "status", "message", "hint", "try")))
 _COLORS: Final = {"ok": "green", "skipped": "bright_black", "warning": "yellow", "failed": "red"}
@@ -88,7 +88,7 @@ def _installation(chosen: options.Options) -> Iterator[Finding]:
     if any(one.status == "failed" for one in programs):
         return
     try:
-        chosen.settings()
+        yield check_transport(chosen.settings(), chosen.config())
         yield from check_state_dir(data_path(chosen.state_dir(None)))
     except FlowlogError as error:
         yield of_error("settings", error)

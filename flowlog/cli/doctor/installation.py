@@ -1,4 +1,4 @@
-"""Checks this machine: Python, the compiled libraries, open files and disk space."""
+"""Checks this machine: Python, the compiled libraries, the transport, open files and disk space."""
 
 from __future__ import annotations
 
@@ -8,13 +8,18 @@ import shutil
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import flowlog
 from flowlog.cli.text import short_size
+from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.platforms import SUPPORTED, unsupported_reason
 
 from .findings import Finding
+
+if TYPE_CHECKING:
+    from flowlog.client.settings import ClientSettings
+    from flowlog.config.file import ConfigFile
 
 COMPILED: Final = ("confluent_kafka", "rocksdict", "crc32c", "cramjam", "orjson", "uvloop")
 OPEN_FILES_MIN: Final = 4096
@@ -62,6 +67,14 @@ def _open_files() -> Finding:
         f"only {limit:,} open files; each partition and each table needs several",
         "raise the hard limit: LimitNOFILE= in systemd, or --ulimit nofile= in Docker",
     )
+
+
+def check_transport(settings: ClientSettings, file: ConfigFile) -> Finding:
+    """Which client a worker would use here. Raises `ConfigError` if it would not start."""
+    from flowlog.streams.runtime.direct.choice import choose_transport
+
+    choice = choose_transport(settings, worker_settings(file, WorkerSettings()).transport)
+    return Finding("transport", "ok", f"workers use {choice}")
 
 
 def check_state_dir(folder: Path) -> Iterator[Finding]:

@@ -71,7 +71,13 @@ _PRODUCING: Final[Honoured] = {
     "topic.metadata.propagation.max.ms": range(3_600_001),
 }
 
-_GROUPS: Final[Honoured] = {}
+_GROUPS: Final[Honoured] = {
+    "group.protocol": ("classic", "consumer"),
+    "partition.assignment.strategy": ("range",),
+    "session.timeout.ms": range(1, 3_600_001),
+    "heartbeat.interval.ms": range(1, 3_600_001),
+    "max.poll.interval.ms": range(1, 86_400_001),
+}
 
 HONOURED: Final[Honoured] = {**_CONNECTIONS, **_SECURITY, **_FETCHING, **_PRODUCING, **_GROUPS}
 

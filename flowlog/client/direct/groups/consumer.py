@@ -84,7 +84,7 @@ class ConsumerMember(Member):
             server_assignor=self._assignor,
             topic_partitions=[
                 api.request.TopicPartitions(topic_id=topic_id, partitions=numbers)
-                for topic_id, numbers in by_topic(self._owned).items()
+                for topic_id, numbers in by_topic(self._owned | self._posted).items()
             ],
         )
 

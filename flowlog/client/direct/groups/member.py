@@ -270,7 +270,6 @@ class Member:
                 self._group,
                 self._poll_interval_s,
             )
-            self._leave()
             self._lose(Lost(None))
         try:
             self._take_part()
@@ -288,6 +287,7 @@ class Member:
     def _lose(self, change: Lost | None) -> None:
         if change is not None:
             self._post(change)
+        self._leave()  # A fenced member would keep its partitions until its session times out.
         self._wait(inf, lambda: self._is_settled)
         self._stall = None
         self._start_over()

@@ -1,0 +1,119 @@
+"""Workers of both transports share a group, and a worker changes to librdkafka if it has to."""
+
+import ctypes
+import logging
+import time
+from collections import Counter
+from contextlib import ExitStack
+from uuid import uuid4
+
+import pytest
+
+import flowlog as fl
+from flowlog.client.settings import ClientSettings
+from flowlog.errors import ConfigError
+from flowlog.records import native
+from flowlog.streams.runtime.direct import group_input
+from flowlog.streams.runtime.direct.choice import choose_transport
+from tests.e2e.running_worker import RunningWorker, producing, read_committed
+
+PARTITIONS = 4
+
+
+def choice(wanted, **properties):
+    return str(choose_transport(ClientSettings("a:1", properties), wanted))
+
+
+def test_the_choice_names_its_reason(monkeypatch):
+    assert choice("auto") == choice("direct", **{"client.id": "a"}) == "the direct transport"
+    assert choice("librdkafka") == "librdkafka (it was selected)"
+    static = {"group.instance.id": "a"}
+    assert choice("auto", **static).startswith("librdkafka (the direct transport does not support")
+    with pytest.raises(ConfigError, match=r"group\.instance\.id"):
+        choice("direct", **static)
+    with pytest.raises(ConfigError, match="one of auto, direct, librdkafka"):
+        choice("fast")
+    monkeypatch.setattr(native, "why_missing", "no codec")
+    assert choice("auto") == "librdkafka (no codec)"
+    with pytest.raises(ConfigError, match="no codec"):
+        choice("direct")
+
+
+def numbering(name, before_each=lambda: None):
+    """Gives each record its number among those of its key, behind a repartition."""
+    app = fl.App(name, partitions=PARTITIONS)
+
+    @app.stream(app.topic(name, value=int), by=lambda value: str(value % 16), to=f"{name}-out")
+    def number(_: int, count: fl.State[int]) -> int:
+        before_each()
+        count.value = (count.value or 0) + 1
+        return count.value
+
+    return app
+
+
+def share_a_group(bootstrap, folder, transports, **config):
+    """The first worker leads a classic group. Records are written between all changes."""
+    name, sent = f"app-{uuid4().hex[:8]}", 0
+
+    def send_and_check(worker):
+        nonlocal sent
+        with producing(bootstrap) as producer:
+            for value in range(16):
+                producer.produce(name, str(value), partition=value % PARTITIONS)
+        sent += 1
+        worker.wait_until(lambda: len(read_committed(bootstrap, f"{name}-out")) >= 16 * sent, "read")
+        found = Counter(int(one.value()) for one in read_committed(bootstrap, f"{name}-out"))
+        assert found == dict.fromkeys(range(1, sent + 1), 16)
+
+    def start(number):
+        app, disk = numbering(name), folder / str(number)
+        return RunningWorker(app, bootstrap, disk, transport=transports[number], **config)
+
+    with ExitStack() as first_stack:
+        first = first_stack.enter_context(start(0))
+        send_and_check(first)
+        with start(1) as second:
+            tasks = [one.worker._session.tasks for one in (first, second)]
+            second.wait_until(lambda: [len(t.running) for t in tasks] == [PARTITIONS] * 2, "shared")
+            send_and_check(second)
+            first_stack.close()
+            send_and_check(second)
+    assert (first.error, second.error) == (None, None)
+
+
+ORDERS = pytest.mark.parametrize(
+    "transports", [("direct", "librdkafka"), ("librdkafka", "direct")], ids="-".join
+)
+
+
+@pytest.mark.thorough
+@ORDERS
+@pytest.mark.parametrize("protocol", ["consumer", "classic"])
+def test_workers_of_both_kinds_share_a_group(flowlog_broker, tmp_path, transports, protocol):
+    share_a_group(flowlog_broker.bootstrap, tmp_path, transports, **{"group.protocol": protocol})
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("computes", [True, False])
+def test_a_call_that_holds_the_interpreter_is_redone_on_librdkafka(
+    flowlog_broker, tmp_path, caplog, monkeypatch, computes
+):
+    caplog.set_level(logging.INFO, "flowlog.streams.worker")
+    monkeypatch.setattr(group_input, "IDLE_STALLS_MAX", 99 if computes else 1)
+    before_s = time.thread_time()
+    sum(range(10**6))
+    count = int(3.5 * 10**6 / (time.thread_time() - before_s))
+
+    def hold():
+        return sum(range(count)) if computes else ctypes.PyDLL(None).usleep(3_500_000)
+
+    name, bootstrap = f"app-{uuid4().hex[:8]}", flowlog_broker.bootstrap
+    config = {"session.timeout.ms": "2000"}
+    with RunningWorker(numbering(name, hold), bootstrap, tmp_path, transport="auto", **config) as one:
+        with producing(bootstrap) as producer:
+            producer.produce(name, "1")
+        one.wait_until(lambda: bool(read_committed(bootstrap, f"{name}-out")), "processed")
+    assert [found.value() for found in read_committed(bootstrap, f"{name}-out")] == [b"1"]
+    assert "with the direct transport" in caplog.text
+    assert "with librdkafka (a call held the interpreter" in caplog.text
