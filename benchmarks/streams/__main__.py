@@ -15,6 +15,7 @@ from pathlib import Path
 from benchmarks import report
 from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, Server, cpu_seconds
 from benchmarks.streams.drain import drain
+from benchmarks.streams.events import EVENT_BYTES
 from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Baseline, Framework
 from benchmarks.streams.inputs import Inputs
 from benchmarks.streams.restore import restore
@@ -38,7 +39,7 @@ class Benchmark:
         self._deadline_s = options.deadline
         self._bootstrap = bootstrap
         self._server_pid = server_pid
-        self._inputs = Inputs(bootstrap)
+        self._inputs = Inputs(bootstrap, options.event_bytes)
         self.results = Results([framework.name for framework in self._frameworks])
 
     def run(self) -> None:
@@ -103,6 +104,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--kafka-script", default=os.environ.get("FLOWLOG_KAFKA_SCRIPT"))
     parser.add_argument("--kafka-port", type=int, help="its port; a free one otherwise")
     parser.add_argument("--events", type=int, default=2_000_000)
+    parser.add_argument("--event-bytes", type=int, default=EVENT_BYTES)
     parser.add_argument("--keys", type=int, default=1_000_000, help="of a store to restore")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument("--frameworks", default=",".join(FRAMEWORKS))

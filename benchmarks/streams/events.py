@@ -13,6 +13,7 @@ from typing import Any, Final
 import orjson
 
 PARTITION_COUNT: Final = 4
+EVENT_BYTES: Final = 65
 USER_COUNT: Final = 1_000
 PAGE_COUNT: Final = 100
 COUNTRY_COUNT: Final = 20
@@ -40,13 +41,16 @@ class Event:
     ms: int
     at_ms: int
     partition: int
+    padding: str = ""
+    """Follows the page's name, to make the event larger."""
 
     @property
     def key(self) -> str:
         return self.user
 
     def encoded(self) -> bytes:
-        return orjson.dumps({"user": self.user, "page": self.page, "ms": self.ms, "at": self.at_ms})
+        page = self.page + self.padding
+        return orjson.dumps({"user": self.user, "page": page, "ms": self.ms, "at": self.at_ms})
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +66,9 @@ class User:
         return orjson.dumps({"country": self.country})
 
 
-def events(count: int) -> Iterator[Event]:
-    """`count` events; the same ones every time."""
-    rng = random.Random(1)
+def events(count: int, size_bytes: int = EVENT_BYTES) -> Iterator[Event]:
+    """`count` events of about this size; the same ones every time."""
+    rng, padding = random.Random(1), "/" * (size_bytes - EVENT_BYTES)
     for number in range(count):
         user = rng.randrange(USER_COUNT)
         yield Event(
@@ -73,6 +77,7 @@ def events(count: int) -> Iterator[Event]:
             rng.randrange(1_000),
             START_MS + number * _STEP_MS,
             user % PARTITION_COUNT,
+            padding,
         )
 
 
@@ -139,6 +144,7 @@ def _sessions(everything: Iterator[Event]) -> Counter[object]:
 
 _ANSWERS: Final[dict[str, Callable[[Iterator[Event]], Any]]] = {
     "map": lambda everything: ((event.user, event.ms * 2) for event in everything),
+    "filter": lambda everything: ((one.user, one.ms) for one in everything if one.ms < 500),
     "count": lambda everything: Counter(event.user for event in everything).items(),
     "tumbling": _sums(_minute),
     "hopping": _sums(_hops),
@@ -154,7 +160,7 @@ _ANSWERS: Final[dict[str, Callable[[Iterator[Event]], Any]]] = {
 def normalised(job: str, records: Records) -> Counter[object]:
     """A framework's output in one shape; for counts and sums the last value of each key."""
     records = [record for record in records if not record[0].startswith(b"closer")]
-    if job == "map":
+    if job in ("map", "filter"):
         rows = (orjson.loads(value) for _, value in records)
         return Counter((row["user"], row["ms"]) for row in rows)
     if job == "join":
@@ -173,7 +179,7 @@ def normalised(job: str, records: Records) -> Counter[object]:
 
 def last_values(records: Records) -> dict[str, int]:
     """The last value of each key."""
-    return {key.decode(): orjson.loads(value) for key, value in records}
+    return {key.decode().rstrip("/"): orjson.loads(value) for key, value in records}
 
 
 def _windowed(key: bytes, value: Any) -> tuple[str, int, int]:

@@ -17,6 +17,7 @@ _PROGRAMS = f"{__package__}.programs"
 RESTORE: Final = "restore"
 JOBS: Final = {
     "map": "map to a topic",
+    "filter": "half of the events to a topic",
     "count": "count per key",
     "tumbling": "tumbling sum, on close",
     "hopping": "hopping sum, on close",
@@ -151,7 +152,10 @@ def cache_folder() -> Path:
 
 
 FRAMEWORKS: Final[dict[str, Framework]] = {
-    "flowlog": PythonFramework("flowlog", "flowlog_program.py", jobs=(*DRAINS, RESTORE)),
+    "flowlog": PythonFramework("flowlog", "flowlog_program.py", jobs=tuple(JOBS)),
+    "flowlog-librdkafka": PythonFramework(
+        "flowlog, librdkafka", "flowlog_program.py", options=("--librdkafka",), jobs=tuple(JOBS)
+    ),
     "flowlog-at-least-once": PythonFramework(
         "flowlog, at least once", "flowlog_program.py", options=("--at-least-once",)
     ),
@@ -176,7 +180,5 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
         share=0.25,
         ends_itself=True,
     ),
-    "kafka-streams": JavaFramework(
-        "Kafka Streams", "kafka_streams", "4.3.0", jobs=(*DRAINS, RESTORE)
-    ),
+    "kafka-streams": JavaFramework("Kafka Streams", "kafka_streams", "4.3.0", jobs=tuple(JOBS)),
 }

@@ -62,7 +62,9 @@ def share_a_group(bootstrap, folder, transports, **config):
             for value in range(16):
                 producer.produce(name, str(value), partition=value % PARTITIONS)
         sent += 1
-        worker.wait_until(lambda: len(read_committed(bootstrap, f"{name}-out")) >= 16 * sent, "read")
+        worker.wait_until(
+            lambda: len(read_committed(bootstrap, f"{name}-out")) >= 16 * sent, "read"
+        )
         found = Counter(int(one.value()) for one in read_committed(bootstrap, f"{name}-out"))
         assert found == dict.fromkeys(range(1, sent + 1), 16)
 
@@ -110,7 +112,9 @@ def test_a_call_that_holds_the_interpreter_is_redone_on_librdkafka(
 
     name, bootstrap = f"app-{uuid4().hex[:8]}", flowlog_broker.bootstrap
     config = {"session.timeout.ms": "2000"}
-    with RunningWorker(numbering(name, hold), bootstrap, tmp_path, transport="auto", **config) as one:
+    with RunningWorker(
+        numbering(name, hold), bootstrap, tmp_path, transport="auto", **config
+    ) as one:
         with producing(bootstrap) as producer:
             producer.produce(name, "1")
         one.wait_until(lambda: bool(read_committed(bootstrap, f"{name}-out")), "processed")

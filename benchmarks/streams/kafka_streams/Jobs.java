@@ -41,6 +41,7 @@ public final class Jobs {
                 .withTimestampExtractor(new Event.Time()));
         switch (job) {
             case "map" -> map(events, target);
+            case "filter" -> filter(events, target);
             case "count", "restore" -> count(events, target);
             case "tumbling" -> sum(events, target, TimeWindows.ofSizeWithNoGrace(WINDOW));
             case "hopping" ->
@@ -57,6 +58,13 @@ public final class Jobs {
             sayFirst();
             return new Doubled(event.user(), event.ms() * 2);
         }).to(target, Produced.with(Serdes.String(), Json.of(Doubled.class)));
+    }
+
+    private static void filter(KStream<String, Event> events, String target) {
+        events.filter((user, event) -> {
+            sayFirst();
+            return event.ms() < 500;
+        }).to(target, Produced.with(Serdes.String(), Json.of(Event.class)));
     }
 
     private static void count(KStream<String, Event> events, String target) {

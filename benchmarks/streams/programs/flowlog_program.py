@@ -1,11 +1,12 @@
 """The jobs in flowlog; see the package's docstring for the arguments.
 
-`--at-least-once` before them: without transactions.
+`--at-least-once` before them: without transactions. `--librdkafka`: with that transport.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 import sys
 import time
 from typing import Literal
@@ -55,6 +56,8 @@ def build(job: str, source: str, target: str, name: str, processing: Processing)
     events = app.topic(source, value=Event, ts="at")
     if job == "map":
         _map(app, events, app.topic(target, value=Doubled))
+    elif job == "filter":
+        events.filter(_is_quick).to(app.topic(target, value=Event))
     elif job in ("count", "restore"):
         _count(app, events, app.topic(target, value=int))
     elif job == "join":
@@ -71,6 +74,11 @@ def _map(app: fl.App, events: fl.Topic[str, Event], target: fl.Topic[str, Double
     def double(event: Event) -> Doubled:
         First.said or First.say()
         return Doubled(event.user, event.ms * 2)
+
+
+def _is_quick(event: Event) -> bool:
+    First.said or First.say()
+    return event.ms < 500
 
 
 def _count(app: fl.App, events: fl.Topic[str, Event], target: fl.Topic[str, int]) -> None:
@@ -158,6 +166,8 @@ if __name__ == "__main__":
     if arguments[0] == "--at-least-once":
         processing = "at_least_once"
         del arguments[0]
+    if arguments[0] == "--librdkafka":
+        os.environ["FLOWLOG_TRANSPORT"] = arguments.pop(0).removeprefix("--")
     job, bootstrap, source, target, name, folder = arguments
     restore_log = logging.getLogger("flowlog.streams.restore")
     restore_log.setLevel(logging.INFO)
