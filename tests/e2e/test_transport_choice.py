@@ -43,7 +43,9 @@ def numbering(name, before_each=lambda: None):
     """Gives each record its number among those of its key, behind a repartition."""
     app = fl.App(name, partitions=PARTITIONS)
 
-    @app.stream(app.topic(name, value=int), by=lambda value: str(value % 16), to=f"{name}-out")
+    keyed = app.topic(name, value=int).by(lambda value: str(value % 16), name="keyed")
+
+    @app.stream(keyed, to=f"{name}-out")
     def number(_: int, count: fl.State[int]) -> int:
         before_each()
         count.value = (count.value or 0) + 1

@@ -17,7 +17,7 @@ from flowlog.client.configs import ResourceKind, alter_settings, describe_settin
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.clock import SystemClock
-from flowlog.streams.runtime.kafka import abandoned_commits, group_reader
+from flowlog.streams.runtime.kafka import abandoned_commits, group_input
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
@@ -149,7 +149,7 @@ def test_at_least_once_loses_nothing_when_its_worker_is_killed(
 def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
     bootstrap: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(group_reader, "COMMITTED_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(group_input, "COMMITTED_TIMEOUT_S", 0.5)
     monkeypatch.setattr(abandoned_commits, "ABANDONED_MS", 0)
     name = f"app-{uuid4().hex[:8]}"
     app = fl.App(name, partitions=1)

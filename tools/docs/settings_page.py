@@ -85,7 +85,7 @@ def _client_rows() -> Iterator[tuple[str, str, str]]:
     for user, properties in {
         "consumer": group_reader._SETTINGS,
         "group, with the consumer protocol": group_protocol._TIMES,
-        "group, with the classic protocol": group_protocol._CLASSIC,
+        "group, with the classic protocol": group_protocol.CLASSIC_SETTINGS,
         "producer": sender._SETTINGS,
     }.items():
         for name, value in sorted(properties.items()):

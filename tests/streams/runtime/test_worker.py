@@ -160,6 +160,7 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
         standbys=False,
         state_memory=None,
         access=HttpSettings(),
+        transport=None,
     )
     [stop] = mocks.Worker().run.call_args.args
     assert (stop.is_set(), mocks.configure_logging.called) == (True, False)

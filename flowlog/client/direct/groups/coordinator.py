@@ -96,7 +96,8 @@ class Coordinator:
         for topic in response.topics:
             for row in topic.partitions:
                 check(row.error_code, action, needs=[Permission("Describe", "topic", topic.name)])
-                found[topic.name, row.partition_index] = row.committed_offset, row.metadata
+                metadata = row.metadata and row.metadata.removesuffix("\0")  # by confluent-kafka
+                found[topic.name, row.partition_index] = row.committed_offset, metadata
         if missing := set(parts) - found.keys():
             raise ClientError(f"cannot {action}: the response lacks {min(missing)}", code=TIMED_OUT)
         return found

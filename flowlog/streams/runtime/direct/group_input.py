@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -28,7 +28,7 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.group_input import COMMITTED_TIMEOUT_S, ClusterInput
+from flowlog.streams.runtime.kafka.group_input import ClusterInput
 from flowlog.streams.runtime.kafka.group_protocol import CLASSIC_SETTINGS, GroupProtocol
 from flowlog.streams.runtime.kafka.leader_watch import CUT_OFF, SILENT_S, WARN_S
 from flowlog.streams.runtime.kafka.sender import SILENT_BROKER_MS
@@ -125,7 +125,7 @@ class DirectInput(ClusterInput):
     def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         if not parts:
             return []
-        found = self._coordinator.stable_offsets(parts, timeout_s=COMMITTED_TIMEOUT_S)
+        found = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
         return [
             Committed(*part, *(found[part] if found[part][0] >= 0 else (OFFSET_UNKNOWN, None)))
             for part in parts
@@ -161,7 +161,7 @@ class DirectInput(ClusterInput):
         def seconds(name: str) -> float:
             return cluster.settings.number(name, int(str(CLASSIC_SETTINGS[name]))) / 1000
 
-        kind: partial[Member] = partial(ConsumerMember, assignor=self.assignor)
+        kind: Callable[..., Member] = partial(ConsumerMember, assignor=self.assignor)
         if not self.is_incremental:
             kind = partial(
                 ClassicMember,

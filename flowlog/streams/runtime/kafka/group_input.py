@@ -37,6 +37,7 @@ class ClusterInput:
         self.is_incremental, self.assignor = protocol.is_incremental, protocol.assignor
         interval_ms = cluster.settings.number("max.poll.interval.ms", POLL_INTERVAL_MS)
         self.poll_interval_s = interval_ms / 1000
+        self._committed_timeout_s = COMMITTED_TIMEOUT_S
         self._stop = stop
         self._group = topology.app
         self._quick_cluster = cluster.quick()

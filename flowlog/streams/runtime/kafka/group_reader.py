@@ -33,7 +33,7 @@ from flowlog.streams.runtime.ports import (
 )
 from flowlog.streams.topology.topology import Topology
 
-from .group_input import COMMITTED_TIMEOUT_S, POLL_INTERVAL_MS, ClusterInput
+from .group_input import POLL_INTERVAL_MS, ClusterInput
 from .group_protocol import GroupProtocol
 from .leader_watch import LeaderWatch
 from .sender import SILENT_BROKER_MS
@@ -190,7 +190,9 @@ class GroupReader(ClusterInput):
             return []
         action = "read the committed offsets"
         try:
-            found = self.consumer.committed(_topic_partitions(parts), timeout=COMMITTED_TIMEOUT_S)
+            found = self.consumer.committed(
+                _topic_partitions(parts), timeout=self._committed_timeout_s
+            )
         except KafkaException as error:
             raise client_error(error.args[0], action) from None
         for part in found:

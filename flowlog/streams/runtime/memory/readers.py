@@ -10,7 +10,7 @@ from typing import Final
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.kafka.abandoned_commits import ABANDONED_MS
-from flowlog.streams.runtime.kafka.group_reader import POLL_INTERVAL_MS, RETRY_PAUSE_S
+from flowlog.streams.runtime.kafka.group_input import POLL_INTERVAL_MS, RETRY_PAUSE_S
 from flowlog.streams.runtime.ports import (
     BATCH_RECORDS,
     OFFSET_UNKNOWN,
