@@ -14,13 +14,13 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.regex.automaton import StepBudget, bounded_matcher
+from flowlog.broker.regex import StepBudget, bounded_matcher
 from flowlog.broker.transactions.requests import Filters, unknown_states
 from flowlog.wire import messages
 
 API_KEY: Final = 66
 VERSIONS: Final = (0, 2)
-MATCHING_STEPS_MAX: Final = 1_000_000  # of one request; about 30,000 ids
+MATCHING_STEPS_MAX: Final = 50_000_000  # of one request; about 40,000 ids
 
 
 def handle(request: Any, context: RequestContext) -> Any:

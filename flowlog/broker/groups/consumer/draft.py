@@ -20,7 +20,7 @@ from flowlog.broker.groups.records.consumer import (
     ResolvedRegex,
 )
 from flowlog.broker.groups.records.modern import NOTHING, Target, TargetRecord, each_partition
-from flowlog.broker.regex.automaton import MatchingTopics, StepBudget
+from flowlog.broker.regex import MatchingTopics, StepBudget
 from flowlog.broker.shard_runtime.machine import Now
 
 from .group import ConsumerGroup, ConsumerState
@@ -70,7 +70,7 @@ def _target(partitions: Iterable[Partition]) -> Target:
 
 
 NEVER: Final = 0
-MATCHING_STEPS_MAX: Final = 300_000  # of one decision: 10,000 topics, or about 0.1 s
+MATCHING_STEPS_MAX: Final = 20_000_000  # of one decision: 20,000 topics, or 0.2 s at worst
 
 
 class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord]):

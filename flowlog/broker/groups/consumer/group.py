@@ -29,7 +29,7 @@ from flowlog.broker.groups.records.modern import (
 )
 from flowlog.broker.groups.records.types import CommittedOffset
 from flowlog.broker.groups.requests import CommitRequest
-from flowlog.broker.regex.automaton import MatchingTopics
+from flowlog.broker.regex import MatchingTopics
 from flowlog.broker.shard_runtime.machine import Now
 
 Partition = tuple[UUID, int]

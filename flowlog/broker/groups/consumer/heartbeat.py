@@ -35,7 +35,7 @@ from flowlog.broker.groups.records.consumer import (
 )
 from flowlog.broker.groups.records.modern import JOIN_EPOCH
 from flowlog.broker.groups.records.types import GroupsRecord
-from flowlog.broker.regex.automaton import cached_pattern
+from flowlog.broker.regex import cached_pattern
 from flowlog.broker.shard_runtime.machine import Now
 from flowlog.errors import KafkaError
 
@@ -271,14 +271,14 @@ def _updated(before: MemberMetadata, request: ConsumerHeartbeat) -> MemberMetada
     Raises:
         KafkaError: INVALID_REGULAR_EXPRESSION.
     """
-    if request.regex:
+    regex = before.regex if request.regex is None else request.regex
+    if regex:
         try:
-            cached_pattern(request.regex)
+            cached_pattern(regex)
         except ValueError as error:
             raise KafkaError(
                 ErrorCode.invalid_regular_expression,
-                f"SubscribedTopicRegex `{request.regex}` is not a valid regular expression: "
-                f"{error}.",
+                f"SubscribedTopicRegex `{regex}` is not a valid regular expression: {error}.",
             ) from None
     timeout_ms = request.rebalance_timeout_ms
     return MemberMetadata(
@@ -287,7 +287,7 @@ def _updated(before: MemberMetadata, request: ConsumerHeartbeat) -> MemberMetada
         client_id=request.client_id,
         client_host=request.client_host,
         topics=before.topics if request.topics is None else request.topics,
-        regex=before.regex if request.regex is None else request.regex,
+        regex=regex,
         rebalance_timeout_ms=before.rebalance_timeout_ms if timeout_ms == NOT_GIVEN else timeout_ms,
         assignor=request.assignor or before.assignor,
     )
