@@ -43,6 +43,7 @@ from flowlog.broker.controller.metadata_log import (
     PartitionMetadataLog,
     UnknownOutcomeError,
 )
+from flowlog.broker.controller.offline_log import check_recovery_finished
 from flowlog.broker.controller.producer_ids import (
     ProducerIds,
     first_producer_ids,
@@ -525,6 +526,7 @@ class Node:
         if starts_anew:
             logger.warning("%s is for one start only: remove it afterwards", START_ANEW)
         for path in config.data_dirs:
+            check_recovery_finished(files or OsFiles(), os.path.abspath(path))
             check_formats(files or OsFiles(), os.path.abspath(path))
             check_metadata_formats(files or OsFiles(), os.path.abspath(path))
         for path in config.data_dirs:

@@ -14,7 +14,7 @@ from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.text_values import parse_size
 
-from . import options
+from . import cluster_recover, options
 from .commands import Group, confirm
 from .exits import ExitCode
 from .options import Options
@@ -84,6 +84,9 @@ PLAN_COLUMNS = (
 @click.group("cluster", cls=Group)
 def command() -> None:
     """Inspect brokers, and move leaders and partitions between them."""
+
+
+command.add_command(cluster_recover.command)
 
 
 @contextmanager

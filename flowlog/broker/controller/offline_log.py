@@ -2,14 +2,29 @@
 
 from __future__ import annotations
 
-from flowlog.broker.storage.files.file_system import replace_file
+from typing import Final
+
+from flowlog.broker.storage.files.file_system import FileSystem, replace_file
 from flowlog.broker.storage.files.names import CLUSTER_ID, COMMITTED_OFFSET, QUORUM_STATE
 from flowlog.broker.storage.folder_stamp import FolderStamp
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
+from flowlog.errors import ConfigError
 
 from .metadata_log import TOPIC, TOPIC_ID
 from .snapshot import Snapshot, SnapshotFolder, encode_snapshot
+
+RECOVERY_UNFINISHED: Final = ".recovery-unfinished"
+"""In a data directory while `flowlog cluster recover` rewrites it."""
+
+
+def check_recovery_finished(files: FileSystem, path: str) -> None:
+    """Raise ConfigError if this data directory is half recovered."""
+    if files.exists(f"{path}/{RECOVERY_UNFINISHED}"):
+        raise ConfigError(
+            f"the recovery of {path} did not finish",
+            hint="repeat flowlog cluster recover with --apply",
+        )
 
 
 def write_metadata_log(directory: LogManager, snapshot: Snapshot) -> None:

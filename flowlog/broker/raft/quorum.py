@@ -84,6 +84,7 @@ from .requests import (
     request_for,
     snapshot_request,
 )
+from .succession import check_not_succeeded
 from .voters import VoterHistory
 
 FLUSH_WAIT_S: Final = 0.5
@@ -512,6 +513,7 @@ class Quorum:
         api_key, version, request = request_for(self.cluster_id, node_id, message, here)
         timeout_s = REQUEST_S + self.machine.extra_wait_ms / 1000
         response = await peer.call(api_key, version, request, timeout_s=timeout_s)
+        await self._check_refusal(peer, response.error_code)
         if response.error_code or not response.topics:
             return Answer(ErrorCode(response.error_code), 0, NO_NODE)
         row = response.topics[0].partitions[0]
@@ -521,6 +523,11 @@ class Quorum:
             row.leader_id,
             getattr(row, "vote_granted", False),
         )
+
+    async def _check_refusal(self, peer: Peer, error_code: int) -> None:
+        """Raise FlowlogError if the peer is in a cluster that was recovered from this one."""
+        if error_code == ErrorCode.inconsistent_cluster_id:
+            await check_not_succeeded(peer, self.cluster_id, timeout_s=REQUEST_S)
 
     def on_vote(self, vote: Vote) -> Answer:
         answer = self.machine.on_vote(vote, self._now_ms())
@@ -594,6 +601,7 @@ class Quorum:
         me = Key(self.node_id, self._directory_id)
         request = fetch_request(self.cluster_id, me, epoch, position, self.machine.high_watermark)
         response = await self.call_leader(peer, FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
+        await self._check_refusal(peer, response.error_code)
         if response.error_code or not response.responses:
             return False
         row = response.responses[0].partitions[0]
@@ -867,7 +875,10 @@ def _who_is_needed(state: State) -> str:
         return (
             "This node's folder is new: it needs all others, or a majority with their old folders"
         )
-    return "A majority is needed; a voter with a new folder does not count"
+    return (
+        "A majority is needed; a voter with a new folder does not count. If most folders are lost"
+        " for good, see flowlog cluster recover"
+    )
 
 
 def _voters_text(addresses: Mapping[int, Address]) -> str:

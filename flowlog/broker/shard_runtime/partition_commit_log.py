@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.replication.partition import Partition
-from flowlog.broker.storage.partition_log import AppendOrigin
+from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView
@@ -85,17 +85,19 @@ class PartitionCommitLog:
 
     def read_all(self) -> Iterator[LogEntry]:
         """Every record and marker, oldest first."""
-        log = self._partition.log
-        for batch in log.reader.batches():
-            if batch.is_control:
-                yield from _markers(batch)
-                continue
-            producer = _producer(batch) if batch.is_transactional else None
-            for record in iter_records(
-                batch, max_decompressed_bytes=log.config.max_decompressed_bytes
-            ):
-                if record.key is not None:
-                    yield CoordinatorRecord(record.key, record.value, producer)
+        return read_entries(self._partition.log)
+
+
+def read_entries(log: PartitionLog) -> Iterator[LogEntry]:
+    """Every record and marker of a coordinator's log, oldest first."""
+    for batch in log.reader.batches():
+        if batch.is_control:
+            yield from _markers(batch)
+            continue
+        producer = _producer(batch) if batch.is_transactional else None
+        for record in iter_records(batch, max_decompressed_bytes=log.config.max_decompressed_bytes):
+            if record.key is not None:
+                yield CoordinatorRecord(record.key, record.value, producer)
 
 
 def _producer(batch: RecordBatchView) -> RecordProducer:
