@@ -89,6 +89,8 @@ from .voters import VoterHistory
 
 FLUSH_WAIT_S: Final = 0.5
 LEFT_BEHIND_MS: Final = 5_000
+AWAY_MS: Final = 3_000
+"""A node that has not followed a leader for this long may have missed that the others went back."""
 REQUEST_S: Final = 2.0
 RETRY_S: Final = 0.05
 SLOW_START_MS: Final = 10_000
@@ -227,6 +229,7 @@ class Quorum:
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
         self._commit_offset, self._commit_ms = -1, 0.0
+        self._compared_until_ms = -1.0
         """For `is_left_behind`: the oldest reported high watermark not on this disk, and when it came."""
         self._fetched_high_watermark: int | None = None
         """Not adopted yet, because the records that came with it are being flushed."""
@@ -627,12 +630,44 @@ class Quorum:
             self._voters.truncate_to(end_offset)
             self._apply_voters()
             return True
+        if self._now_ms() > self._compared_until_ms:
+            if not await self._compare_last_batch(peer, answer):
+                return False
+            if (self.machine.epoch, log.log_end_offset) != (answer.epoch, position.offset):
+                return True
+        self._compared_until_ms = self._now_ms() + AWAY_MS
         if row.records:
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
             if self._note_voters(self._voters, iter_batches(row.records)):
                 self._apply_voters()
         self._fetched_high_watermark = row.high_watermark
         return True
+
+    async def _compare_last_batch(self, peer: Peer, answer: Answer) -> bool:
+        """Raise FlowlogError if the leader has other records at our last offset and epoch.
+
+        Voters that started from old folders can use an epoch a second time. False: no answer.
+        """
+        log = self.log
+        if log.log_start_offset == log.log_end_offset:
+            return True
+        own = RecordBatchView(log.reader.read(log.log_end_offset - 1, max_bytes=0))
+        me, start = (
+            Key(self.node_id, self._directory_id),
+            Position(own.leader_epoch, own.base_offset),
+        )
+        request = fetch_request(self.cluster_id, me, answer.epoch, start, -1)
+        response = await self.call_leader(peer, FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
+        if response.error_code or not response.responses:
+            return False
+        row = response.responses[0].partitions[0]
+        if row.snapshot_id.end_offset > log.log_end_offset:  # Ours is gone there: take its history.
+            snapshot_id = SnapshotId(row.snapshot_id.end_offset, row.snapshot_id.epoch)
+            return await self._fetch_snapshot(peer, snapshot_id, answer)
+        other = next(iter_batches(row.records or b""), own)
+        if (other.base_offset, other.crc) != (own.base_offset, own.crc):
+            raise _went_back(answer.leader_id, f"has other metadata at offset {own.last_offset}")
+        return not row.error_code
 
     async def _fetch_snapshot(self, peer: Peer, snapshot_id: SnapshotId, answer: Answer) -> bool:
         """Fetch the leader's snapshot, because its log starts after the end of this one."""
@@ -665,14 +700,8 @@ class Quorum:
         """Raise FlowlogError if following this leader would discard committed metadata."""
         committed = max(self.applied, self._committed_before)
         if end_offset < committed:
-            raise FlowlogError(
-                f"node {leader_id} leads, but lacks committed metadata (offsets {end_offset} to"
-                f" {committed - 1}). The others may have lost topics and records that this broker has",
-                code="STORAGE",
-                hint="a broker was probably started from an old folder or a disk snapshot. To keep what"
-                " is here, stop all brokers and start that one from its latest folder; empty the"
-                " others that ran meanwhile. To give it up, start this broker with an empty folder",
-            )
+            offsets = f"offsets {end_offset} to {committed - 1}"
+            raise _went_back(leader_id, f"lacks committed metadata ({offsets})")
 
     # Voters
 
@@ -878,6 +907,17 @@ def _who_is_needed(state: State) -> str:
     return (
         "A majority is needed; a voter with a new folder does not count. If most folders are lost"
         " for good, see flowlog cluster recover"
+    )
+
+
+def _went_back(leader_id: int, finding: str) -> FlowlogError:
+    return FlowlogError(
+        f"node {leader_id} leads, but {finding}. The others may have lost topics and records that"
+        " this broker has",
+        code="STORAGE",
+        hint="a broker was probably started from an old folder or a disk snapshot. To keep what"
+        " is here, stop all brokers and start that one from its latest folder; empty the"
+        " others that ran meanwhile. To give it up, start this broker with an empty folder",
     )
 
 

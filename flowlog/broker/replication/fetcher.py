@@ -33,6 +33,7 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
+from flowlog.records.batch import RecordBatchView
 from flowlog.wire import follower_fetch, messages
 from flowlog.wire.fetch import HIGH_WATERMARK_UNSUPPORTED, FetchPartitionResult
 from flowlog.wire.follower_fetch import (
@@ -44,6 +45,7 @@ from flowlog.wire.follower_fetch import (
 from flowlog.wire.primitives import Buffer, ProtocolError
 
 from .fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
+from .forks import find_fork
 from .last_copy import shared_end
 from .partitions import Followed, Partitions
 from .throttle import Throttle
@@ -174,9 +176,12 @@ class ReplicaFetcher:
                 if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
                     await self._sync_all(unflushed, self._group_commit.flush)
                     continue
-                is_steady = wait_ms == MAX_WAIT_MS and len(wanted) == len(led)
-                session = self._begin_session(leader, wanted, wait_ms, is_steady=is_steady)
                 try:
+                    if unsure := [one for one in wanted if one.may_be_forked]:
+                        await self._compare_all(self._peers.at(address), leader, unsure)
+                        continue
+                    is_steady = wait_ms == MAX_WAIT_MS and len(wanted) == len(led)
+                    session = self._begin_session(leader, wanted, wait_ms, is_steady=is_steady)
                     is_answered = await self._fetch(self._peers.at(address), leader, session)
                 except PeerError as error:
                     logger.info(
@@ -185,6 +190,51 @@ class ReplicaFetcher:
                     await asyncio.sleep(RECONNECT_S)
         finally:
             self._running.discard(leader)
+
+    async def _compare_all(self, peer: Peer, leader: int, unsure: list[Followed]) -> None:
+        """Set aside the records that differ from the leader's. Raises PeerError."""
+        for one in unsure:
+            if one.leader != leader:
+                continue
+            try:
+                fork = await find_fork(one.log, partial(self._batch_of_leader, peer, one))
+                if fork is None:
+                    one.may_be_forked = False
+                else:
+                    self._partitions.truncate(one, fork, leader_end=fork, is_fork=True)
+            except PeerError:
+                raise
+            except (KafkaError, OSError) as error:
+                self._back_off(one, error)
+
+    async def _batch_of_leader(
+        self, peer: Peer, followed: Followed, own: RecordBatchView
+    ) -> FetchPartitionResult:
+        """The leader's one batch at the offset of `own`. Raises KafkaError or PeerError."""
+        key, epoch = (followed.topic_id, followed.index), followed.leader_epoch
+        start_offset = followed.log.log_start_offset
+        row = (followed.index, epoch, own.base_offset, own.leader_epoch, start_offset, 1)
+        request = write_follower_request(
+            {followed.topic_id.bytes: [(row, HIGH_WATERMARK_UNSUPPORTED)]},
+            replica_id=self._node_id,
+            replica_epoch=self._broker_epoch(),
+            max_wait_ms=0,
+            max_bytes=self._response_bytes,
+            session_id=NO_SESSION,
+            session_epoch=FINAL_EPOCH,
+        )
+        body = await peer.exchange(
+            follower_fetch.API_KEY, follower_fetch.VERSION, request, timeout_s=TIMEOUT_S
+        )
+        if self._partitions.followed.get(key) is not followed or followed.leader_epoch != epoch:
+            raise KafkaError(ErrorCode.fenced_leader_epoch)
+        try:
+            response = read_follower_response(bytes(body))
+        except ProtocolError as error:
+            raise PeerError(f"{peer.address}: {error}") from None
+        if not response.rows:
+            raise PeerError(f"{peer.address}: {ErrorCode(response.error_code).name}")
+        return response.rows[0][1]
 
     async def _sync_all(
         self, unflushed: list[Followed], sync: Callable[[PartitionLog], Awaitable[None]]
@@ -376,7 +426,7 @@ class ReplicaFetcher:
         records = cast(Buffer, row.records)
         if followed.is_copy and records and followed.would_skip_offsets(records):
             logger.warning("storage.copy: %s was compacted since, and is fetched again", log.name)
-            followed.restart_at(row.log_start_offset)
+            self._partitions.fetch_again(followed, row.log_start_offset)
             return
         if records:
             if throttle := self._throttle_of(followed):
@@ -404,7 +454,10 @@ class ReplicaFetcher:
             return
         earliest = await self._list_offset(peer, followed, EARLIEST)
         logger.info("%s is reset to its leader's log start offset %d", log.name, earliest)
-        followed.restart_at(earliest)
+        if earliest < log.log_end_offset:  # The leader does not know this log's last epoch.
+            self._partitions.fetch_again(followed, earliest)
+        else:
+            followed.restart_at(earliest)
 
     async def _list_offset(self, peer: Peer, followed: Followed, timestamp: int) -> int:
         m = messages.list_offsets.request

@@ -33,7 +33,7 @@ from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
-from flowlog.broker.storage.partition_log import Keep, PartitionLog
+from flowlog.broker.storage.partition_log import Cut, Keep, PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
 from flowlog.logs import RARELY
@@ -133,6 +133,8 @@ class Followed:
 
     Compaction keeps tombstones and markers for replicas that are behind, but not for a backup.
     """
+    may_be_forked: bool = False
+    """Its last batch must be compared with the leader's before it is fetched; see `forks`."""
 
     @property
     def last_stable_offset(self) -> int:
@@ -247,7 +249,9 @@ class Partitions:
         for replica in self.local_replicas():
             _note_high_watermark(replica)
 
-    def truncate(self, followed: Followed, end_offset: int, *, leader_end: int) -> None:
+    def truncate(
+        self, followed: Followed, end_offset: int, *, leader_end: int, is_fork: bool = False
+    ) -> None:
         """Truncate a follower to its leader's log; set aside what may have been acknowledged.
 
         Raises StorageError, also if there is no room for that: the log is then unchanged.
@@ -261,8 +265,10 @@ class Partitions:
         )
         topic = self._image.topics_by_id.get(followed.topic_id)
         lacked = range(max(end_offset, log.log_start_offset), log.log_end_offset)
-        if topic is not None and may_be_acknowledged(
-            topic.partitions[followed.index], log.epochs.entries, lacked, high_watermark=committed
+        image = None if topic is None else topic.partitions[followed.index]
+        if is_fork or (
+            image
+            and may_be_acknowledged(image, log.epochs.entries, lacked, high_watermark=committed)
         ):
             keep = self.directories.keeper(log, is_reported=True)
         try:
@@ -280,6 +286,23 @@ class Partitions:
                     extra=RARELY,
                 )
             raise
+        followed.may_be_forked = image is not None and self._may_be_forked(log, image)
+
+    def _may_be_forked(self, log: PartitionLog, image: PartitionImage) -> bool:
+        """Metadata that went back reaches a broker only as a snapshot: its log would be refused."""
+        return (
+            self._node_id not in image.isr
+            and log.log_start_offset < log.log_end_offset
+            and max(1, log.epochs.latest_epoch) <= image.unclean_epoch
+        )
+
+    def fetch_again(self, followed: Followed, offset: int) -> None:
+        """Empty a follower, and hold its records until the leader has them. Raises OSError."""
+        log = followed.log
+        if log.log_start_offset < log.log_end_offset:
+            _note_high_watermark(followed)
+            self.directories.keeper(log, is_reported=False)(Cut(0, 0, log.log_start_offset))
+        followed.restart_at(offset)
 
     def replicated_logs(self) -> list[PartitionLog]:
         """The logs of followers, and of leaders that have followers."""
@@ -561,6 +584,7 @@ class Partitions:
                 self._handle_damage(followed.log, image)
                 followed.log = self._log(topic, image)  # On a full disk it is a new one.
                 followed.high_watermark = min(followed.high_watermark, followed.log.log_end_offset)
+        followed.may_be_forked = self._may_be_forked(followed.log, image)
         followed.leader = NO_LEADER if image.leader == self._node_id else image.leader
         followed.leader_epoch = image.leader_epoch
 

@@ -71,13 +71,24 @@ class ScriptedLeader:
         self.is_closed = True
 
     async def exchange(
-        self, api_key: int, version: int, body: Buffer, *, timeout_s: float, follow_up: FollowUp
-    ) -> None:
+        self,
+        api_key: int,
+        version: int,
+        body: Buffer,
+        *,
+        timeout_s: float,
+        follow_up: FollowUp | None = None,
+    ) -> Buffer | None:
+        if follow_up is None:  # A search for a fork, which finds nothing to compare.
+            m = messages.fetch.response
+            topic = m.FetchableTopicResponse(topic_id=CLICKS, partitions=[told(0)])
+            return codec.write_response(api_key, version, m.FetchResponse(responses=[topic]))
         next_body: Buffer | None = body
         while next_body is not None:
             request = codec.read_request(api_key, version, bytes(next_body))
             response = await self.call(api_key, version, request, timeout_s=timeout_s)
             next_body = follow_up(memoryview(codec.write_response(api_key, version, response)))
+        return None
 
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any:
         if api_key == 2:
@@ -497,6 +508,32 @@ async def test_offsets_from_a_former_leader_truncate_nothing(
         with suppress(KafkaError):
             await fetcher.handle_out_of_range(Mock(call=elect_and_respond), followed)
     assert followed.log.log_end_offset == 3
+
+
+@pytest.mark.parametrize(("earliest", "held"), [(0, [(0, 3)]), (3, [])])
+async def test_a_replica_that_is_reset_holds_the_records_that_its_leader_has_not_deleted(
+    partitions: Partitions, earliest: int, held: list[tuple[int, int]]
+) -> None:
+    """A leader also answers out of range if it does not know the replica's last epoch."""
+    log = partitions.followed[CLICKS, 0].log
+    log.append_as_follower(records(0, 3), now_ms=1)
+    leader = ScriptedLeader([{0: {"error_code": ErrorCode.offset_out_of_range}}])
+    leader.offsets = {EARLIEST: earliest, LATEST: 15}
+    await copy_until_done(partitions, leader)
+    assert log.log_end_offset == earliest
+    assert [(one.start_offset, one.end_offset) for one in partitions.directories.aside()] == held
+
+
+async def test_a_copied_replica_that_missed_a_compaction_holds_its_records(
+    partitions: Partitions,
+) -> None:
+    followed = partitions.followed[CLICKS, 0]
+    followed.log.append_as_follower(records(0, 3), now_ms=1)
+    followed.is_copy = True
+    await copy_until_done(partitions, ScriptedLeader([{0: {"records": records(5, 1)}}]))
+    assert followed.log.log_end_offset == 0
+    [held] = partitions.directories.aside()
+    assert (held.is_reported, held.start_offset, held.end_offset) == (False, 0, 3)
 
 
 @pytest.mark.parametrize("is_throttled", [True, False])

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import logging
 import sys
-from contextlib import nullcontext
+from contextlib import ExitStack
 from typing import Final
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 from flowlog.broker.controller.image import PartitionImage
+from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.storage.aside.folder import find_aside, read_batches
 from flowlog.broker.storage.files.names import LOG, file_name
 from flowlog.broker.storage.log_manager import LogManager
@@ -23,6 +24,7 @@ from flowlog.wire import messages
 
 from .backups import LONG_S, Site, site_of
 from .client import TOPIC, Client
+from .workload import CREATE_TOPICS
 
 REASSIGN, ELECT = (45, 0), (43, 2)
 ONE_IS_ENOUGH: Final = {"min.insync.replicas": "1"}
@@ -177,6 +179,52 @@ def a_damaged_replica_trusts_one_that_lost_its_disk() -> None:
         expect(site, {4: [2]})
 
 
+def use_epochs_twice(site: Site) -> SimulatedBroker:
+    """Broker 3 starts from a snapshot, with 2, which was away. Returns 1, which has records 1 and 2."""
+    third, first, second = started(site, 3, 1, 2)
+    for broker in second, first, third:
+        site.stop(broker)
+    snapshot = third.files.crash_clone(site.world.random)
+    site.start(first, third)
+    site.write()
+    site.write()
+    epoch = log_of(first).epochs.latest_epoch
+    first.kill()
+    third.kill()
+    third.files = snapshot
+    site.start(second, third)
+    for _ in range(3):
+        site.write()
+    assert log_of(third).epochs.latest_epoch == epoch, "the epochs differ"
+    return first
+
+
+def make_topics(site: Site, count: int) -> None:
+    m = messages.create_topics
+    for number in range(count):
+        topic = m.CreatableTopic(name=f"other-{number}", num_partitions=1, replication_factor=2)
+        request = m.CreateTopicsRequest(topics=(topic,))
+        site.result_of(Client([2, 3]).call(None, CREATE_TOPICS, request, lambda r: r.topics[0]))
+        site.world.run(1)
+
+
+def the_metadata_goes_back_and_arrives_as_a_snapshot() -> None:
+    with site_of(3, {"metadata.log.max.record.bytes.between.snapshots": "1000"}) as site:
+        use_epochs_twice(site)
+        make_topics(site, 30)
+        expect(site, {1: [1, 2]})
+
+
+def the_metadata_goes_back_within_one_epoch() -> None:
+    with site_of() as site:
+        first = use_epochs_twice(site)
+        make_topics(site, 10)
+        first.start()
+        site.world.run(LONG_S)
+        assert first.exit_error is not None, "acknowledged records are destroyed"
+        assert "has other metadata" in repr(first.exit_error), repr(first.exit_error)
+
+
 def a_damaged_replica_is_repaired() -> None:
     with site_of() as site:
         damaged, *_ = started(site, 1, 2, 3)
@@ -217,6 +265,8 @@ LOSSES: Final = (
     an_unclean_election,
     a_move_is_cancelled_as_its_source_dies,
     a_damaged_replica_trusts_one_that_lost_its_disk,
+    the_metadata_goes_back_and_arrives_as_a_snapshot,
+    the_metadata_goes_back_within_one_epoch,
 )
 ORDINARY: Final = (
     a_damaged_replica_is_repaired,
@@ -227,8 +277,11 @@ ORDINARY: Final = (
 
 def main() -> None:
     logging.disable()
-    destroys = patch.multiple(LogManager, keeper=lambda *_, **__: None, hold=LogManager.delete)
-    with destroys if "--destroy" in sys.argv else nullcontext():
+    with ExitStack() as patches:
+        if "--destroy" in sys.argv:
+            deletes = {"keeper": lambda *_, **__: None, "hold": LogManager.delete}
+            patches.enter_context(patch.multiple(LogManager, **deletes))
+            patches.enter_context(patch.object(Quorum, "_compare_last_batch", AsyncMock()))
         for story in (*LOSSES, *ORDINARY):
             try:
                 story()
