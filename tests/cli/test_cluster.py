@@ -117,9 +117,13 @@ def test_partitions_move_and_brokers_come_and_go(
     gone.stop()
     assert ask("cluster", "drain", "1")
     gone.start()
-    folders = [path.name for path in gone.data_dir.iterdir() if path.is_dir()]
-    kept = [name for name in folders if not name.endswith("-delete")]
-    assert len(kept) == 1, f"copies that moved while the broker was away are still there: {kept}"
+
+    def kept() -> list[str]:
+        folders = [path.name for path in gone.data_dir.iterdir() if path.is_dir()]
+        return [name for name in folders if not name.endswith("-delete")]
+
+    # They are held until their leaders have answered.
+    wait_until(lambda: len(kept()) == 1, what="rid of the copies that moved while it was away")
 
     for node in (2, 3):
         brokers.brokers[node].kill()
