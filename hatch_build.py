@@ -38,15 +38,15 @@ class NativeCodec(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._folder = tempfile.TemporaryDirectory()
         root, built = Path(self.root), Path(self._folder.name, "codec.so")
-        if version == "editable":
-            (root / MODULE).unlink(missing_ok=True)
         try:
             compile_codec(root, built)
         except (OSError, subprocess.CalledProcessError) as error:
             self.app.display_warning(f"no native codec, so workers will use librdkafka: {error}")
+            if version == "editable":
+                (root / MODULE).unlink(missing_ok=True)
             return
-        if version == "editable":
-            shutil.copy(built, root / MODULE)
+        if version == "editable":  # In one step: other environments may be using the checkout.
+            os.replace(shutil.copy(built, root / f"{MODULE}.{os.getpid()}.so"), root / MODULE)
             return
         from packaging.tags import platform_tags  # a dependency of hatchling
 

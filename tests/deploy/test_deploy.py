@@ -5,6 +5,7 @@ Only paths, host names and ports are replaced. No container engine, systemd or K
 
 from __future__ import annotations
 
+import glob
 import json
 import re
 import shlex
@@ -39,16 +40,20 @@ def test_the_dockerfile_copies_all_that_its_install_needs(tmp_path):
     lines = (DEPLOY / "Dockerfile").read_text().splitlines()
     steps = [shlex.split(rooted(line, tmp_path).rstrip("\\"), comments=True) for line in lines]
     context = (DEPLOY / "Dockerfile.dockerignore").read_text().split()
-    for _, *sources, target in (step for step in steps if step[:1] == ["COPY"]):
+    copies = [step for step in steps if step[:1] == ["COPY"]]
+    for _, *sources, target in (step for step in copies if step[1] != "--from=build"):
         for source in sources:
             assert f"!{source}" in context
             if (ROOT / source).is_dir():
                 shutil.copytree(ROOT / source, target)
             else:
                 put(ROOT / source, Path(target, source))
-    [install] = [step[1:] for step in steps if step[:2] == ["RUN", "pip"]]
-    site = tmp_path / "site"
-    output_of(sys.executable, "-m", *install, "--no-deps", "--target", site)
+    build, (*install, pattern) = [step[1:] for step in steps if step[:2] == ["RUN", "pip"]]
+    output_of(sys.executable, "-m", *build)
+    [wheel], site = glob.glob(pattern), tmp_path / "site"
+    assert ["COPY", "--from=build", *[str(Path(wheel).parent)] * 2] in copies
+    output_of(sys.executable, "-m", *install, wheel, "--no-deps", "--target", site)
+    assert (site / "flowlog/records/_native.abi3.so").is_file()
     words = [json.loads(line.split(" ", 1)[1]) for line in lines if line.startswith(("ENT", "CMD"))]
     program, *arguments = (word for part in words for word in part)
     said = output_of(site / "bin" / program, *arguments, cwd=site, env={"PYTHONPATH": str(site)})
