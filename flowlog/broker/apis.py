@@ -99,7 +99,7 @@ MODULES: Final[Mapping[str, Rules]] = {
         administration.alter_replica_log_dirs,
         audited(ALTER, changes.of_cluster(names_at("dirs.topics", "name"))),
     ),
-    "describe_log_dirs": (cluster(DESCRIBE),),
+    "describe_log_dirs": (administration.describe_log_dirs,),
     "create_partitions": (each(ALTER, TOPIC), audited(ALTER, changes.rows(TOPIC, "results"))),
     "delete_groups": (each(DELETE, GROUP), audited(DELETE, changes.rows(GROUP, "results"))),
     "elect_leaders": _alters_cluster(names_at("topic_partitions", "topic"), in_rows=True),

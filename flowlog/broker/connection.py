@@ -31,6 +31,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from flowlog.broker import long_requests
+from flowlog.broker.backup_holds import WRITES
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
 from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Client, ClientListener, RequestContext, Services
@@ -110,6 +111,7 @@ class Connection(asyncio.BufferedProtocol):
             self._apis = {k: api for k, api in self._apis.items() if is_served_on(listener, k)}
         self._listener = listener
         self._quotas = services.metadata.quotas
+        self._pauses = services.backups.pauses
         self._mute_timer: asyncio.TimerHandle | None = None
         """Set while a request waits because the client is muted."""
         self._login = login
@@ -199,7 +201,7 @@ class Connection(asyncio.BufferedProtocol):
             self._busy or self._write_paused or self._is_locked or self._frames.pending_bytes
         )
         request = self._small_reader.read(data) if is_idle else None
-        if request is None or (self._quotas and self._is_limited(data)):
+        if request is None or self._pauses or (self._quotas and self._is_limited(data)):
             self._receive(self._frames.split(data))
             return
         is_alone = self._services.last_client is self.client  # Then it has nobody to wait for.
@@ -424,7 +426,7 @@ class Connection(asyncio.BufferedProtocol):
                     return
             if int.from_bytes(self._waiting[0][:2]) != PRODUCE or self._transport.is_closing():
                 return
-            if self._quotas and throttling.muted_ms(self.context):
+            if self._pauses or (self._quotas and throttling.muted_ms(self.context)):
                 return
             self._serve(self._waiting.popleft())
 
@@ -494,6 +496,11 @@ class Connection(asyncio.BufferedProtocol):
             self._answer_unsupported_version(header, api)
             return
         if self._services.cluster is not None and self._is_for_others(api, header, frame):
+            return
+        if self._pauses and api.key in WRITES:
+            self._busy = True
+            self._waiting.appendleft(frame)
+            self._services.backups.enqueue(self._begin_turn)
             return
         takes_turns = api.key != PRODUCE and (api.key != FETCH or len(frame) > SHORT_FETCH_BYTES)
         turns = self._services.api_turns[api.key] if takes_turns else None

@@ -21,6 +21,7 @@ from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide_restored_topics
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
+from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.config.listeners import Endpoint
@@ -115,6 +116,7 @@ class Node:
         self.node_id = config.integer("node.id")
         self.directory = directory
         self.group_commit = GroupCommit()
+        self.backups = BackupHolds()
         self.reserve = directory.reserve()
         self.expiry = _expiry_time(directory, clock)
         """The time source for all age-based deletion."""

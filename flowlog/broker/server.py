@@ -58,6 +58,7 @@ from flowlog.logs import RARELY
 
 from .acls.authorizer import Authorizer
 from .apis import load_apis
+from .storage.unfinished_restore import check_restore_finished
 
 if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster
@@ -161,6 +162,7 @@ class BrokerServer:
     async def _start(self, stack: AsyncExitStack) -> None:
         self._listeners = OpenListeners(self.config, self, self._clock)
         self._initial_users = read_initial_users(self.config)
+        check_restore_finished(self.config.data_dirs)
         self.config = await find_cluster(self.config, self._files)
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
         stack.callback(lambda: node.close(self._cluster.membership.epoch if self._cluster else -1))
@@ -291,6 +293,7 @@ class BrokerServer:
             fetch_max_bytes=config.integer("fetch.max.bytes"),
             fetch_max_wait_ms=_fetch_max_wait_ms(config),
             request_memory=self._request_memory,
+            backups=node.backups,
             transaction_gate=coordinators.transactions
             if self._cluster is None or coordinators.transactions is None
             else ClusterGate(self._cluster, coordinators.transactions),

@@ -31,7 +31,7 @@ log: Final = logging.getLogger("flowlog.cli")
 
 OUTPUTS: Final = ("table", "wide", "json", "jsonl", "csv")
 _CONNECTING: Final = {
-    *("acl", "app", "cluster", "consume", "dlq", "groups"),
+    *("acl", "app", "backup", "cluster", "consume", "dlq", "groups"),
     *("produce", "quotas", "topics", "txn", "users", "worker"),
 }
 _LEVELS: Final = (logging.WARNING, logging.INFO, logging.DEBUG)

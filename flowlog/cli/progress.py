@@ -12,7 +12,11 @@ from . import options
 
 @contextmanager
 def progress(
-    what: str, count: Callable[[], int], total: int | None, *, is_wanted: bool = True
+    what: str,
+    count: Callable[[], int],
+    total: int | Callable[[], int] | None,
+    *,
+    is_wanted: bool = True,
 ) -> Iterator[None]:
     """Show `count()` while the block runs. It is polled, so that a record costs nothing."""
     chosen = options.current()
@@ -32,10 +36,10 @@ def progress(
         *([TimeRemainingColumn()] if total else []),
         console=console,
     )
-    task = bar.add_task(what, total=total or None)
+    task = bar.add_task(what, total=None if callable(total) else total or None)
 
     def render() -> Any:
-        bar.update(task, completed=count())
+        bar.update(task, completed=count(), total=total() if callable(total) else None)
         return bar.get_renderable()
 
     with Live(console=console, get_renderable=render, transient=True, redirect_stdout=False):

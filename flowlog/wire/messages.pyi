@@ -1275,7 +1275,8 @@ class describe_log_dirs:
             def __init__(self, *, topic: str = ..., partitions: Sequence[int] = ...) -> None: ...
         class DescribeLogDirsRequest:
             topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None
-            def __init__(self, *, topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None = ...) -> None: ...
+            backup_question: Bytes
+            def __init__(self, *, topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None = ..., backup_question: Bytes = ...) -> None: ...
     class response:
         class DescribeLogDirsPartition:
             partition_index: int
@@ -1300,7 +1301,8 @@ class describe_log_dirs:
             throttle_time_ms: int
             error_code: int
             results: Sequence[describe_log_dirs.response.DescribeLogDirsResult]
-            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., results: Sequence[describe_log_dirs.response.DescribeLogDirsResult] = ...) -> None: ...
+            backup_answer: Bytes
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., results: Sequence[describe_log_dirs.response.DescribeLogDirsResult] = ..., backup_answer: Bytes = ...) -> None: ...
     DescribableLogDirTopic = describe_log_dirs.request.DescribableLogDirTopic
     DescribeLogDirsRequest = describe_log_dirs.request.DescribeLogDirsRequest
     DescribeLogDirsPartition = describe_log_dirs.response.DescribeLogDirsPartition

@@ -103,8 +103,10 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("log_start_offset", "int64", 27_004, 0),
     ),
     "DescribeLogDirsResult": (_own("set_aside", "bytes", 27_000, b""),),
+    "DescribeLogDirsRequest": (_own("backup_question", "bytes", 27_000, b""),),
+    "DescribeLogDirsResponse": (_own("backup_answer", "bytes", 27_000, b""),),
 }
-"""flowlog's own tagged fields, by struct; see `unread` and `set_aside`. Kafka counts its tags from 0."""
+"""flowlog's own tagged fields, by struct; see `unread`, `set_aside` and `backup`. Kafka's tags start at 0."""
 
 
 def _describe(kio_struct: Any) -> StructSchema:

@@ -9,7 +9,7 @@ from flowlog.broker.controller.image import ResourceType
 from flowlog.wire import messages
 
 from .refusals import refused_rows
-from .rules import Call, Rule, each_row
+from .rules import Call, Rule, cluster, each_row
 
 
 def config_resource(row: Any) -> tuple[Resource, str]:
@@ -24,6 +24,12 @@ def config_resource(row: Any) -> tuple[Resource, str]:
 def configs(operation: Operation) -> Rule:
     """Each row needs the operation on its topic or group, or else on the cluster."""
     return each_row(lambda call, row: call.error(operation, *config_resource(row)))
+
+
+def describe_log_dirs(call: Call) -> Any:
+    """Describe on the cluster. A backup reads the metadata with its secrets, as brokers do."""
+    is_backup = bool(call.request.backup_question)
+    return cluster(Operation.CLUSTER_ACTION if is_backup else Operation.DESCRIBE)(call)
 
 
 def alter_replica_log_dirs(call: Call) -> Any:

@@ -1,7 +1,7 @@
 """DescribeLogDirs (API key 35): the data folders and the size of each partition in them.
 
 Versions 1-5. v3 adds a top-level error, v4 the file system's total and free bytes. A tagged field of our
-own lists the records that were set aside.
+own lists the records that were set aside. Another makes it the question of a backup: see `wire/backup.py`.
 Source: DescribeLogDirsRequest.json in apache/kafka; KIP-113, KIP-827.
 """
 
@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.handlers.common.backup import answer_backup
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.replication.partition import Partition
 from flowlog.wire import messages
@@ -22,6 +23,8 @@ VERSIONS: Final = (1, 5)
 
 
 def handle(request: Any, context: RequestContext) -> Any:
+    if request.backup_question:
+        return answer_backup(request.backup_question, context)
     m = messages.describe_log_dirs
     directories = context.services.partitions.directories
     by_folder: dict[str, dict[str, list[Partition]]] = {}

@@ -66,9 +66,9 @@ class LogCleaner:
             await self._process.kill()
 
     async def clean_all(self) -> None:
-        """Clean every log that is due, each at most once."""
+        """Clean every log that is due, each at most once, unless a backup holds them."""
         done: set[PartitionLog] = set()
-        while (chosen := await self._choose(done)) is not None:
+        while not self._node.backups.holds and (chosen := await self._choose(done)) is not None:
             done.add(chosen.log)
             try:
                 await self._clean(chosen)
@@ -123,9 +123,11 @@ class LogCleaner:
         cleaned_to = log.cleaned_to
         async with aclosing(self._process.clean(job)) as groups:
             async for group in groups:
-                if not swap_in(log, group, is_stale=chosen.is_truncated):
-                    await self._process.kill()  # The rest was planned for segments that are gone.
+                is_stale = chosen.is_truncated or bool(self._node.backups.holds)
+                if not swap_in(log, group, is_stale=is_stale):
+                    await self._process.kill()  # Its segments are gone, or a backup reads them.
                     return
+                self._node.backups.note_cleaning(log)
                 before_bytes += group.size_before_bytes
                 after_bytes += group.size_bytes
                 cleaned_to = group.cleaned_end_offset

@@ -12,6 +12,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.acls.authorizer import Authorizer, Rights
 from flowlog.broker.api_turns import ApiTurns
+from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
@@ -106,6 +107,7 @@ class Services:
     fetch_max_bytes: int
     fetch_max_wait_ms: int
     request_memory: RequestMemory
+    backups: BackupHolds = field(default_factory=BackupHolds)
     authorizer: Authorizer | None = None
     """None: every client may do everything."""
     cluster: Cluster | None = None

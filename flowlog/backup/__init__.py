@@ -1,0 +1,5 @@
+"""Backups of a running cluster, and the data directory that is made from one.
+
+`taking` runs a backup: `cut` chooses the instant, `copying` copies each partition up to it.
+`manifest` is the format, `target` the backups in one `Store`, and `restoring` reads one back.
+"""

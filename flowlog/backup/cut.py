@@ -1,0 +1,241 @@
+"""The cut: where every log of a cluster ended at one instant.
+
+All brokers are asked for their logs, round after round. Logs only grow, so if two rounds agree,
+there was an instant between them at which all logs were just so. The cut is then what a crash of all
+brokers would have left, the coordinators' logs included: whatever is in it has its causes in it,
+and recovery ends each transaction as its coordinator had decided.
+
+Under load no two rounds would agree, so the brokers pause clients' writes meanwhile. The cut is
+right whether or not a pause holds.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+from uuid import uuid4
+
+import msgspec
+
+from flowlog.broker.controller.image import MetadataImage
+from flowlog.broker.controller.snapshot import SnapshotId, decode_snapshot
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.permissions import Permission
+from flowlog.client.settings import Address, ClientSettings, parse_bootstrap
+from flowlog.client.wire_client import WireClient, check
+from flowlog.errors import FlowlogError
+from flowlog.wire import messages
+from flowlog.wire.backup import (
+    API_KEY,
+    HOLD_MS_MAX,
+    PAUSE_MS_MAX,
+    VERSIONS,
+    Answer,
+    LogState,
+    Question,
+)
+
+from .errors import DisturbedError
+from .manifest import PartitionKey
+
+ASKED_AT_ONCE: Final = 32
+
+
+@dataclass(frozen=True, slots=True)
+class LogCut:
+    """A partition at the cut, and its leader."""
+
+    topic: str
+    state: LogState
+    node_id: int
+    address: Address
+
+    @property
+    def key(self) -> PartitionKey:
+        return self.state.topic_id, self.state.index
+
+    @property
+    def name(self) -> str:
+        return f"{self.topic}-{self.state.index}"
+
+
+@dataclass(frozen=True, slots=True)
+class Cut:
+    """A cluster at one instant."""
+
+    time_ms: int
+    paused_s: float
+    logs: list[LogCut]
+    answers: Mapping[int, Answer]
+    """By node id."""
+    described: Answer
+    """The answer with the metadata."""
+
+
+class Brokers:
+    """The live brokers of a cluster, as one backup sees them. For one thread."""
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self._settings = settings
+        self._backup_id = uuid4()
+        self._addresses: dict[int, Address] = {}
+        self._clients: dict[Address, WireClient] = {}
+        self._threads = ThreadPoolExecutor(ASKED_AT_ONCE, "flowlog-cut")
+        self._hold_ms = 0
+        self.cluster_id = ""
+
+    def close(self) -> None:
+        self.hold_cleaners(False)
+        self._threads.shutdown()
+        for client in self._clients.values():
+            client.close()
+
+    def discover(self) -> None:
+        """Learn the cluster's id and its live brokers. Raises ClientError."""
+        known = *parse_bootstrap(self._settings.bootstrap), *self._addresses.values()
+        *others, last = dict.fromkeys(known)
+        answer = None
+        for address in others:
+            if answer := self._try(address, Question(self._backup_id, hold_ms=self._hold_ms)):
+                break
+        answer = answer or self._ask(last, Question(self._backup_id, hold_ms=self._hold_ms))
+        self.cluster_id = answer.cluster_id
+        self._addresses = {node: Address(*at) for node, at in answer.brokers.items()}
+
+    def take_cut(self) -> Cut:
+        """Take a cut, and hold the cleaners from then on. Raises DisturbedError or ClientError."""
+        self.discover()
+        self._hold_ms = HOLD_MS_MAX
+        if len(self._addresses) == 1:  # One answer is of one instant.
+            answers = self._ask_all(with_logs=True, with_metadata=True)
+            time_ms, paused_s, [described] = time.time_ns() // 10**6, 0.0, answers.values()
+        else:
+            self._ask_all()  # Pause nobody while a broker is silent.
+            started_s = time.monotonic()
+            answers = self._ask_until_still(started_s + PAUSE_MS_MAX / 1000)
+            time_ms, paused_s = time.time_ns() // 10**6, time.monotonic() - started_s
+            newest = max(answers.values(), key=lambda one: one.metadata_offset).node_id
+            question = Question(self._backup_id, hold_ms=self._hold_ms, with_metadata=True)
+            described = self._ask(self._addresses[newest], question)
+        return Cut(time_ms, paused_s, self._logs(answers, described), answers, described)
+
+    def hold_cleaners(self, is_held: bool) -> None:
+        """Renew or end the hold, on the brokers that answer."""
+        if is_held or self._hold_ms:
+            self._hold_ms = HOLD_MS_MAX if is_held else 0
+            with suppress(FlowlogError, DisturbedError):
+                self._ask_all()
+
+    def states(self) -> dict[int, Answer]:
+        """The brokers that answer, with their logs."""
+        question = Question(self._backup_id, hold_ms=self._hold_ms, with_logs=True)
+        answers = self._threads.map(lambda at: self._try(at, question), self._addresses.values())
+        return {answer.node_id: answer for answer in answers if answer}
+
+    def _ask_until_still(self, deadline_s: float) -> dict[int, Answer]:
+        before = None
+        try:
+            while (left_ms := int((deadline_s - time.monotonic()) * 1000)) > 0:
+                answers = self._ask_all(pause_ms=min(left_ms, PAUSE_MS_MAX), with_logs=True)
+                now = {node: (one.run_id, one.logs) for node, one in answers.items()}
+                if now == before:
+                    return answers
+                before = now
+        finally:
+            with suppress(FlowlogError, DisturbedError):  # The pause ends by itself, too.
+                self._ask_all()
+        raise DisturbedError(f"the logs did not stand still within {PAUSE_MS_MAX} ms")
+
+    def _logs(self, answers: Mapping[int, Answer], described: Answer) -> list[LogCut]:
+        """Check that each partition was reported by its leader, and by no other broker."""
+        if any(one.brokers.keys() != answers.keys() for one in (*answers.values(), described)):
+            raise DisturbedError("a broker has joined or left")
+        if not described.metadata:
+            raise DisturbedError("the metadata is being changed")
+        image = image_of(described.metadata)
+        claims = {
+            (node, log.topic_id, log.index): log for node in answers for log in answers[node].logs
+        }
+        logs = []
+        for topic in image.topics.values():
+            for one in topic.partitions:
+                state = claims.pop((one.leader, topic.topic_id, one.index), None)
+                if state is None or state.leader_epoch != one.leader_epoch:
+                    raise DisturbedError(f"{topic.name}-{one.index} is offline or has no leader")
+                logs.append(LogCut(topic.name, state, one.leader, self._addresses[one.leader]))
+        if claims:
+            raise DisturbedError("the brokers disagree on topics or leaders")
+        return logs
+
+    def _ask_all(
+        self, *, pause_ms: int = 0, with_logs: bool = False, with_metadata: bool = False
+    ) -> dict[int, Answer]:
+        """One round: it ends when every broker has answered or failed."""
+        question = Question(self._backup_id, pause_ms, self._hold_ms, with_logs, with_metadata)
+        asked = {
+            node: self._threads.submit(self._ask, address, question)
+            for node, address in self._addresses.items()
+        }
+        try:
+            wait(asked.values())
+        except BaseException:  # After Ctrl-C, the next round must not share their connections.
+            wait(asked.values())
+            raise
+        answers = {node: future.result() for node, future in asked.items()}
+        if any(answer.node_id != node for node, answer in answers.items()):
+            raise DisturbedError("a broker's address leads to another broker")
+        return answers
+
+    def _try(self, address: Address, question: Question) -> Answer | None:
+        try:
+            return self._ask(address, question)
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            return None
+
+    def _ask(self, address: Address, question: Question) -> Answer:
+        if address not in self._clients:
+            self._clients[address] = WireClient(self._settings)
+        request = messages.describe_log_dirs.DescribeLogDirsRequest(
+            topics=(), backup_question=msgspec.msgpack.encode(question)
+        )
+        response = self._clients[address].call(address, API_KEY, VERSIONS, request)
+        check(response.error_code, "back up", needs=[Permission("ClusterAction", "cluster")])
+        if not response.backup_answer:
+            raise FlowlogError(
+                f"the broker at {address} does not serve backups",
+                code="BACKUP_FAILED",
+                hint="every broker must be flowlog's, of a release that has `flowlog backup`",
+            )
+        answer = msgspec.msgpack.decode(response.backup_answer, type=Answer)
+        if self.cluster_id not in ("", answer.cluster_id):
+            raise FlowlogError(
+                f"the broker at {address} is of cluster {answer.cluster_id}, not {self.cluster_id}",
+                code="BACKUP_OF_OTHER_CLUSTER",
+            )
+        return answer
+
+
+def image_of(metadata: bytes) -> MetadataImage:
+    """Raises StorageError for a snapshot that this release cannot read."""
+    return decode_snapshot(SnapshotId(0, 0), metadata).image()
+
+
+def uncleaned(logs: Iterable[LogCut], cut: Cut, now: Mapping[int, Answer]) -> set[PartitionKey]:
+    """Those of the logs that are known not to have been compacted since the cut."""
+    counts = {
+        (node, log.topic_id, log.index): (log.leader_epoch, log.cleanings)
+        for node, answer in now.items()
+        if answer.run_id == cut.answers[node].run_id
+        for log in answer.logs
+    }
+    return {
+        log.key
+        for log in logs
+        if counts.get((log.node_id, *log.key)) == (log.state.leader_epoch, log.state.cleanings)
+    }

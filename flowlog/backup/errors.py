@@ -1,0 +1,28 @@
+"""The errors of backups."""
+
+from __future__ import annotations
+
+from flowlog.errors import FlowlogError
+
+
+class DisturbedError(Exception):
+    """The cluster changed, or a broker failed, so that this cut cannot be copied. Take another."""
+
+
+class DamagedError(FlowlogError):
+    """A file of a backup is missing, or is not what was written."""
+
+    def __init__(self, path: str, what: str) -> None:
+        super().__init__(
+            f"{path} {what}",
+            code="BACKUP_DAMAGED",
+            hint="`flowlog backups verify --all` shows which backups are intact",
+        )
+
+
+def busy(target: str, why: str = "is in use by another backup or prune") -> FlowlogError:
+    return FlowlogError(f"{target} {why}", code="BACKUP_BUSY", hint="try again when that has ended")
+
+
+def storage_failed(problem: str, hint: str = "") -> FlowlogError:
+    return FlowlogError(problem, code="BACKUP_STORAGE", hint=hint)

@@ -1,0 +1,256 @@
+"""Makes the data directory of a first broker from a backup.
+
+The broker's own code writes it: the metadata as a snapshot, the logs as a follower would, and then
+the coordinators end the transactions that were open at the cut. A mark keeps brokers out until then.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Final
+
+import anyio
+
+from flowlog.broker.admin.topics import INTERNAL_TOPICS, TopicAdmin
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.controller.control_records import Voter, VoterEndpoint
+from flowlog.broker.controller.image import MetadataImage, ResourceType
+from flowlog.broker.controller.offline_log import write_metadata_log
+from flowlog.broker.controller.records import (
+    ConfigRecord,
+    MetadataRecord,
+    PartitionRecord,
+    ProducerIdsRecord,
+    RegisterBrokerRecord,
+    RegisterControllerRecord,
+)
+from flowlog.broker.controller.snapshot import Snapshot, SnapshotId, image_records
+from flowlog.broker.coordinators.lifecycle import Coordinators
+from flowlog.broker.node import SILENT_PRODUCERS, Node
+from flowlog.broker.storage.log_manager import LogManager
+from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.storage.unfinished_restore import RESTORE_UNFINISHED
+from flowlog.broker.transactions.requests import Filters
+from flowlog.clock import SystemClock
+from flowlog.errors import ConfigError, FlowlogError, KafkaError
+from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, LENGTH_PREFIX_BYTES, MAGIC
+from flowlog.records.builder import seal
+
+from .cut import image_of
+from .folder import open_private, sync_folder, try_lock
+from .manifest import Manifest, PartitionCopy, Piece
+from .target import Progress, Target
+
+MARKERS_S: Final = 60.0
+GAP_MAX: Final = 2**30
+"""The offsets of one empty batch."""
+_NOT_DATA: Final = {RESTORE_UNFINISHED, "lost+found"}
+
+
+def restore(
+    target: Target,
+    manifest: Manifest,
+    data_dir: Path,
+    *,
+    node_id: int = 1,
+    progress: Progress | None = None,
+) -> None:
+    """Fill `data_dir`, which is empty or holds an unfinished restore. Every file is verified.
+
+    Raises:
+        FlowlogError: the backup is damaged, or the directory is not empty.
+        OSError: the directory cannot be written.
+    """
+    progress = progress or Progress()
+    progress.total_bytes = manifest.size_bytes - manifest.metadata.size_bytes
+    target.check_present(manifest)
+    image = image_of(b"".join(target.read(manifest.metadata)))
+    data_dir = data_dir.absolute()
+    if "," in str(data_dir):
+        raise ConfigError(
+            "a restore fills one data directory", hint="the broker can be given more afterwards"
+        )
+    own = {"log.dirs": str(data_dir), "node.id": str(node_id)}
+    config = BrokerConfig.from_properties(own)
+    with _unfinished(data_dir):
+        if (free_bytes := shutil.disk_usage(data_dir).free) < manifest.size_bytes:
+            raise ConfigError(
+                f"the backup has {manifest.size_bytes:,} bytes, and {data_dir} has room for"
+                f" {free_bytes:,}"
+            )
+        _write_metadata(image, config)
+        anyio.run(_write_logs, target, manifest, config, progress)
+        anyio.run(_end_transactions, config)
+
+
+@contextmanager
+def _unfinished(data_dir: Path) -> Iterator[None]:
+    """Mark the directory while the block runs, and after it has failed."""
+    data_dir.mkdir(0o700, parents=True, exist_ok=True)
+    names, mark = set(os.listdir(data_dir)), data_dir / RESTORE_UNFINISHED
+    if names - _NOT_DATA and RESTORE_UNFINISHED not in names:
+        raise ConfigError(f"{data_dir} is not empty", hint="a restore needs a new data directory")
+    with open_private(mark) as file:
+        if not try_lock(file):
+            raise ConfigError(f"another restore into {data_dir} is running")
+        sync_folder(data_dir)
+        sync_folder(data_dir.parent)
+        for path in [data_dir / name for name in names - _NOT_DATA]:
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+        yield
+        mark.unlink()
+        sync_folder(data_dir)
+
+
+def _write_metadata(image: MetadataImage, config: BrokerConfig) -> None:
+    """The cluster gets a new id, so that no broker of the old one can join it."""
+    node_id, listener = config.integer("node.id"), config.quorum_listeners[0]
+    directory = LogManager.open(config.data_dirs, node_id=node_id)
+    try:
+        endpoint = VoterEndpoint(listener.quorum_name, *listener.bound.address)
+        me = Voter(node_id, directory.directory_ids[0], (endpoint,))
+        records = list(restored_records(image, me, now_ms=SystemClock().now_ms()))
+        write_metadata_log(directory, Snapshot(SnapshotId(len(records), 1), records, (me,)))
+    finally:
+        directory.close()
+
+
+def restored_records(image: MetadataImage, me: Voter, *, now_ms: int) -> Iterator[MetadataRecord]:
+    """The metadata without the old brokers: `me` has the only replica of everything."""
+    for record in image_records(image):
+        match record:
+            case RegisterBrokerRecord() | RegisterControllerRecord():
+                pass
+            case ConfigRecord() if _is_about_brokers(record):
+                pass
+            case ProducerIdsRecord():
+                yield ProducerIdsRecord(-1, -1, record.next_producer_id + SILENT_PRODUCERS)
+            case PartitionRecord():
+                # As after any loss, above the epochs that clients may have seen since the cut.
+                is_internal = image.topic_name(record.topic_id) in INTERNAL_TOPICS
+                yield PartitionRecord(
+                    partition_id=record.partition_id,
+                    topic_id=record.topic_id,
+                    replicas=(me.node_id,),
+                    isr=(me.node_id,),
+                    leader=me.node_id,
+                    leader_epoch=max(
+                        record.leader_epoch + 1, 0 if is_internal else now_ms // 60_000
+                    ),
+                    directories=(me.directory_id,),
+                )
+            case _:
+                yield record
+
+
+def _is_about_brokers(setting: ConfigRecord) -> bool:
+    is_of_one = setting.resource_type == ResourceType.BROKER and setting.resource_name != ""
+    return is_of_one or ".replication.throttled." in setting.name
+
+
+@asynccontextmanager
+async def _opened(config: BrokerConfig) -> AsyncIterator[Node]:
+    node = await Node.open(config, SystemClock())
+    try:
+        yield node
+    finally:
+        with anyio.CancelScope(shield=True):
+            await node.group_commit.close()
+        node.close()
+
+
+async def _write_logs(
+    target: Target, manifest: Manifest, config: BrokerConfig, progress: Progress
+) -> None:
+    async with _opened(config) as node:
+        for copy in manifest.partitions:
+            partition = node.partitions.find_by_id(*copy.key)
+            log = partition.log
+            first_offset = min([copy.start_offset, *(one.start_offset for one in copy.pieces[:1])])
+            if first_offset:
+                log.truncate_fully_and_start_at(first_offset)
+            for piece in copy.pieces:
+                _append_piece(log, target, piece, progress, node.clock.now_ms())
+                await anyio.lowlevel.checkpoint()  # Ctrl-C
+            _fill_to_end(log, copy, partition.leader_epoch, node.clock.now_ms())
+            log.delete_records_before(copy.start_offset)
+
+
+def _append_piece(
+    log: PartitionLog, target: Target, piece: Piece, progress: Progress, now_ms: int
+) -> None:
+    chunks, rest = target.read(piece), b""
+    for chunk in chunks:
+        batches = rest + chunk
+        size_bytes = _whole_bytes(batches)
+        try:
+            log.append_as_follower(memoryview(batches)[:size_bytes], now_ms=now_ms)
+        except KafkaError as error:
+            raise target.damaged(piece, f"is damaged: {error}") from None
+        rest = batches[size_bytes:]
+        progress.done_bytes += len(chunk)
+    if rest or log.log_end_offset != piece.end_offset:
+        raise target.damaged(piece, f"ends at offset {log.log_end_offset}, not {piece.end_offset}")
+
+
+def _whole_bytes(batches: bytes) -> int:
+    """The size of the batches that are not cut short. A damaged length ends them too."""
+    position = 0
+    while True:
+        length = int.from_bytes(batches[position + 8 : position + LENGTH_PREFIX_BYTES])
+        end = position + LENGTH_PREFIX_BYTES + length
+        if length < BATCH_LENGTH_MIN or end > len(batches):
+            return position
+        position = end
+
+
+def _fill_to_end(log: PartitionLog, copy: PartitionCopy, leader_epoch: int, now_ms: int) -> None:
+    """Brokers do not serve the batches that compaction has emptied; their offsets stay used."""
+    while (count := min(copy.end_offset - log.log_end_offset, GAP_MAX)) > 0:
+        place = log.log_end_offset, BATCH_LENGTH_MIN, leader_epoch
+        empty = bytearray(HEADER.pack(*place, MAGIC, 0, 0, count - 1, -1, -1, -1, -1, -1, 0))
+        seal(empty)
+        log.append_as_follower(empty, now_ms=now_ms)
+
+
+async def _end_transactions(config: BrokerConfig) -> None:
+    """Complete those that were decided, abort the others, and fence all their producers.
+
+    A producer that still runs could otherwise commit a transaction of which the cut has a part.
+    """
+    async with _opened(config) as node:
+        coordinators = Coordinators(config, node, TopicAdmin(node.controller, config), node.clock)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(coordinators.run)
+            await coordinators.load_all()
+            await _wait_for_markers(coordinators)
+            await coordinators.load_after_loss()
+            await _wait_for_markers(coordinators)
+            coordinators.shutdown()
+            tasks.cancel_scope.cancel()
+        for partition in node.partitions:
+            if partition.log.producers.transactions.open:
+                raise _unended(f"a transaction in {partition.log.name}")
+
+
+async def _wait_for_markers(coordinators: Coordinators) -> None:
+    deadline_s = anyio.current_time() + MARKERS_S
+    while ending := [
+        name
+        for name, transaction in coordinators.transactions.list_transactions(Filters())
+        if transaction.state.is_ending
+    ]:
+        if anyio.current_time() > deadline_s:
+            raise _unended(f"the transaction of {ending[0]!r}")
+        await anyio.sleep(0.01)
+
+
+def _unended(what: str) -> FlowlogError:
+    return FlowlogError(f"{what} could not be ended", hint="-v shows why")

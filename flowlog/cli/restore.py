@@ -1,0 +1,49 @@
+"""`flowlog restore`."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import click
+
+from flowlog.errors import FlowlogError
+
+from . import options
+from .backup import COLUMNS, opened, row_of, shown
+from .commands import LocalCommand
+from .output import emit
+
+
+@click.command("restore", cls=LocalCommand)
+@click.argument("place", metavar="TARGET")
+@click.option("--data-dir", metavar="DIR", required=True, help="A new or empty directory.")
+@click.option("--backup", "number", type=click.IntRange(1), help="This one (default: the newest).")
+@click.option(
+    "--node-id", type=click.IntRange(0, 2**31 - 1), default=1, help="The broker's id (default 1)."
+)
+def command(place: str, data_dir: str, number: int | None, node_id: int) -> None:
+    """Make the data directory of a first broker from a backup.
+
+    TARGET is a folder or s3://bucket/prefix. The broker has the only replica of every partition,
+    and others then join it. Transactions that were open are aborted.
+    """
+    from flowlog.backup.restoring import restore
+
+    if not data_dir:
+        raise click.UsageError("--data-dir is empty")
+    with opened(place) as target, shown("restoring (MB)") as done:
+        manifest = target.manifest(number)
+        try:
+            restore(target, manifest, Path(data_dir), node_id=node_id, progress=done)
+        except OSError as error:
+            raise FlowlogError(
+                f"cannot restore into {data_dir}: {error}", code="STORAGE"
+            ) from error
+    chosen = options.current()
+    emit(chosen, COLUMNS, [row_of(manifest)])
+    words = ["flowlog", "broker", "--data-dir", data_dir, "--node-id", str(node_id)]
+    for name, value in sorted(manifest.broker_settings.items()):
+        words += ["-X", f"{name}={value}"]
+    chosen.note(f"restored backup {manifest.number}. Start it with the old cluster's settings:")
+    chosen.note(f"  {shlex.join(words)}")

@@ -1,0 +1,61 @@
+"""flowlog's question in DescribeLogDirs: where do your logs end, and what is the metadata?
+
+Question and answer are MessagePack in a tagged field; see `schema.OWN_FIELDS`. Other brokers ignore
+the field, and their response lacks ours. `flowlog/backup/cut.py` explains how they are used.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+from uuid import UUID
+
+import msgspec
+
+API_KEY: Final = 35
+VERSIONS: Final = (3, 4)
+"""Version 3 is the first with an error for the whole request."""
+PAUSE_MS_MAX: Final = 2_000
+HOLD_MS_MAX: Final = 60_000
+
+
+class Question(msgspec.Struct, frozen=True):
+    """Each question replaces the pause and the hold of the same backup; 0 ends them."""
+
+    backup_id: UUID
+    pause_ms: Annotated[int, msgspec.Meta(ge=0, le=PAUSE_MS_MAX)] = 0
+    """Clients' writes wait so long."""
+    hold_ms: Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)] = 0
+    """No log is compacted for so long."""
+    with_logs: bool = False
+    with_metadata: bool = False
+
+
+class LogState(msgspec.Struct, frozen=True, array_like=True):
+    """A partition that the broker leads. The end is exclusive, and may not be committed yet."""
+
+    topic_id: UUID
+    index: int
+    leader_epoch: int
+    start_offset: int
+    end_offset: int
+    size_bytes: int
+    is_compacted: bool
+    cleanings: int
+    """How often compaction has replaced segments, in this run of the broker."""
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """A broker at one instant."""
+
+    cluster_id: str
+    node_id: int
+    run_id: UUID
+    """Changes when the broker restarts."""
+    metadata_offset: int
+    brokers: dict[int, tuple[str, int]]
+    """Host and port of each live broker, by node id."""
+    settings: dict[str, str]
+    """The settings for logs that it was started with, which the metadata lacks."""
+    logs: list[LogState] = []
+    metadata: bytes = b""
+    """A snapshot in Kafka's format; empty while a change of the metadata is half applied."""

@@ -1,0 +1,174 @@
+"""Backups of three brokers under load."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from confluent_kafka import Producer
+
+from flowlog.backup.cut import Brokers
+from flowlog.client.settings import ClientSettings, parse_bootstrap
+from flowlog.testing.broker_process import BrokerProcess
+from flowlog.testing.cluster_process import ClusterProcess
+from flowlog.wire.backup import Question
+from tests.backup import loads
+from tests.backup.site import Site, after_next_cut, read
+from tests.e2e.test_examples import BROKER, Example, _bank
+from tests.e2e.waiting import wait_until
+
+pytestmark = pytest.mark.e2e
+
+CUTS = int(os.environ.get("FLOWLOG_TEST_CUTS", "3"))
+ACCOUNTS = [f"account{number}" for number in range(10)]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ClusterProcess]:
+    with ClusterProcess(tmp_path / "cluster", BROKER) as cluster:
+        yield cluster
+
+
+@pytest.mark.thorough
+def test_each_cut_has_whole_transactions_and_the_causes_of_its_records(
+    cluster: ClusterProcess, tmp_path: Path
+) -> None:
+    site = Site(cluster.bootstrap, tmp_path)
+    site.run("topics", "create", "chain", "first", "second", "-p", str(loads.PARTITIONS))
+    with loads.running(
+        site.bootstrap, loads.chain, loads.first_version, loads.second_version
+    ) as go:
+        for _ in range(CUTS):
+            go()
+            site.back_up()
+    cluster.kill()
+
+    for number in range(1, CUTS + 1):
+        with site.restored(number) as bootstrap:
+            loads.check_chain(bootstrap)
+            loads.check_transactions(bootstrap, "first")
+            loads.check_transactions(bootstrap, "second")
+
+
+def test_a_pause_keeps_writes_waiting_and_ends_by_itself(site: Site) -> None:
+    [address] = parse_bootstrap(site.bootstrap)
+    producer = Producer({"bootstrap.servers": site.bootstrap, "linger.ms": 0})
+    producer.produce("events", "before")
+    assert producer.flush(30) == 0
+    with closing(Brokers(ClientSettings(site.bootstrap))) as brokers:
+        question = Question(uuid4(), pause_ms=2000, with_logs=True)
+        before = brokers._ask(address, question).logs
+        for number in range(20):
+            producer.produce("events", str(number))
+            producer.poll(0.005)
+            assert brokers._ask(address, question).logs == before
+        brokers._ask(address, Question(question.backup_id, pause_ms=1))
+
+    assert producer.flush(30) == 0
+    values = [row.value for row in read(site.bootstrap, "events")[11:]]
+    assert values == [b"%d" % number for number in range(20)]
+
+
+@pytest.mark.slow
+def test_a_backup_outlasts_the_death_of_a_broker(
+    cluster: ClusterProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = Site(cluster.bootstrap, tmp_path)
+    site.run("topics", "create", "chain", "-p", str(loads.PARTITIONS))
+    with loads.running(site.bootstrap, loads.chain) as go:
+        go()
+        site.back_up()
+        go()
+        after_next_cut(monkeypatch, lambda _: cluster.brokers[1].kill())
+        site.back_up()
+
+    assert site.was_told("trying again")
+    assert not site.was_told("truncated")
+    with site.restored() as bootstrap:
+        loads.check_chain(bootstrap)
+
+
+def bank_commands(bootstrap: str) -> Iterator[None]:
+    rng = random.Random(93)
+    settings = {"partitioner": "murmur2_random", "enable.idempotence": True}
+    producer = Producer({"bootstrap.servers": bootstrap, **settings})
+    while True:
+        for account in ACCOUNTS:
+            command = {"kind": rng.choice(["deposit", "withdraw"]), "amount": rng.randrange(100)}
+            producer.produce("commands", json.dumps(command), account)
+        assert producer.flush(60) == 0
+        yield
+
+
+def check_bank(bank: Example) -> None:
+    """Each command has led to one event, the right one, and the balances are the events' sums."""
+    commands = bank.read("commands")
+    expected = _bank(commands)
+    wait_until(lambda: len(bank.read("events")) >= len(commands), what="decided", deadline_s=120)
+    events = bank.read("events")
+    for account in ACCOUNTS:
+        assert [event for key, event in events if key == account] == expected[account][0]
+
+    def is_right(account: str) -> bool:
+        answer = bank.worker.ask(f"/v1/tables/balances/{account}")
+        return answer is not None and answer["value"] == expected[account][1]
+
+    wait_until(lambda: all(map(is_right, ACCOUNTS)), what="balanced", deadline_s=120)
+
+
+@pytest.mark.parametrize(
+    "keeps_state",
+    [
+        pytest.param(False, marks=pytest.mark.thorough, id="new workers"),
+        pytest.param(True, marks=pytest.mark.slow, id="old state, and the cluster grows"),
+    ],
+)
+def test_the_bank_goes_on_from_a_backup_that_was_taken_under_load(
+    cluster: ClusterProcess, tmp_path: Path, keeps_state: bool
+) -> None:
+    site = Site(cluster.bootstrap, tmp_path)
+    site.run("topics", "create", "commands")
+    bank = Example("bank", cluster.bootstrap, tmp_path)
+    with closing(bank.worker):
+        bank.start()
+        with loads.running(site.bootstrap, bank_commands):
+            for _ in range(3):
+                count = len(bank.read("events")) + 200
+                wait_until(lambda count=count: len(bank.read("events")) > count, what="at work")
+                site.back_up()
+    cluster.kill()
+    if not keeps_state:
+        bank.worker.lose_disk()
+
+    with ExitStack() as stack:
+        first = stack.enter_context(BrokerProcess(site.restore(2), BROKER))
+        bootstrap = grow(first, tmp_path, stack) if keeps_state else first.bootstrap
+        bank = Example("bank", bootstrap, tmp_path)
+        assert len(bank.read("events")) > 400
+        stack.callback(bank.worker.close)
+        bank.start()
+        check_bank(bank)
+        with loads.running(bootstrap, bank_commands) as go:
+            go()
+        check_bank(bank)
+
+
+def grow(first: BrokerProcess, folder: Path, stack: ExitStack) -> str:
+    """Follow the guide to three replicas, and kill the first broker; return the others."""
+    site, others = Site(first.bootstrap, folder), []
+    for node in "23":
+        arguments = ["--node-id", node, "--join", first.bootstrap]
+        others.append(BrokerProcess(folder / f"node{node}", BROKER, arguments=arguments))
+        stack.callback(others[-1].kill)
+        others[-1].start()
+    for node in "23":
+        site.run("cluster", "quorum", "add", node, "--apply")
+    site.run("cluster", "reassign", "--copies", "3", "--apply")
+    first.kill()
+    return ",".join(broker.bootstrap for broker in others)
