@@ -104,14 +104,14 @@ class Connection:
     def close(self) -> None:
         self.socket.close()
 
-    def _take(self, size: int) -> bytes:
-        taken = bytearray()
-        while len(taken) < size:
-            piece = self.socket.recv(size - len(taken))
-            if not piece:
+    def _take(self, size: int) -> bytearray:
+        taken = bytearray(size)
+        room = memoryview(taken)
+        while room:
+            if not (count := self.socket.recv_into(room)):
                 raise EOFError("it closed the connection")
-            taken += piece
-        return bytes(taken)
+            room = room[count:]
+        return taken
 
 
 def response_size(prefix: bytes | memoryview, bytes_max: int) -> int:

@@ -7,11 +7,12 @@ import os
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from itertools import count
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from flowlog.backup.cut import Brokers
 from flowlog.client.settings import ClientSettings, parse_bootstrap
@@ -27,6 +28,7 @@ pytestmark = pytest.mark.e2e
 
 CUTS = int(os.environ.get("FLOWLOG_TEST_CUTS", "3"))
 ACCOUNTS = [f"account{number}" for number in range(10)]
+IN_FLIGHT = 100
 
 
 @pytest.fixture
@@ -95,15 +97,27 @@ def test_a_backup_outlasts_the_death_of_a_broker(
 
 
 def bank_commands(bootstrap: str) -> Iterator[None]:
+    """Keeps `IN_FLIGHT` commands undecided, and yields whenever as many have been decided."""
     rng = random.Random(93)
     settings = {"partitioner": "murmur2_random", "enable.idempotence": True}
     producer = Producer({"bootstrap.servers": bootstrap, **settings})
-    while True:
-        for account in ACCOUNTS:
-            command = {"kind": rng.choice(["deposit", "withdraw"]), "amount": rng.randrange(100)}
-            producer.produce("commands", json.dumps(command), account)
-        assert producer.flush(60) == 0
-        yield
+    settings = {"group.id": "load", "enable.auto.commit": False, "fetch.wait.max.ms": 10}
+    with closing(Consumer({"bootstrap.servers": bootstrap, **settings})) as consumer:
+        parts = [TopicPartition("events", index) for index in range(3)]
+        for part in parts:
+            part.offset = consumer.get_watermark_offsets(part, 60)[1]
+        consumer.assign(parts)
+        try:
+            for number in count():
+                kind = rng.choice(["deposit", "withdraw"])
+                command = json.dumps({"kind": kind, "amount": rng.randrange(100)})
+                producer.produce("commands", command, rng.choice(ACCOUNTS))
+                if number >= IN_FLIGHT:
+                    assert consumer.poll(120) is not None, "the bank stands still"
+                    if number % IN_FLIGHT == 0:
+                        yield
+        finally:
+            assert producer.flush(60) == 0
 
 
 def check_bank(bank: Example) -> None:
@@ -137,10 +151,9 @@ def test_the_bank_goes_on_from_a_backup_that_was_taken_under_load(
     bank = Example("bank", cluster.bootstrap, tmp_path)
     with closing(bank.worker):
         bank.start()
-        with loads.running(site.bootstrap, bank_commands):
+        with loads.running(site.bootstrap, bank_commands) as go:
             for _ in range(3):
-                count = len(bank.read("events")) + 200
-                wait_until(lambda count=count: len(bank.read("events")) > count, what="at work")
+                go()
                 site.back_up()
     cluster.kill()
     if not keeps_state:
@@ -150,7 +163,7 @@ def test_the_bank_goes_on_from_a_backup_that_was_taken_under_load(
         first = stack.enter_context(BrokerProcess(site.restore(2), BROKER))
         bootstrap = grow(first, tmp_path, stack) if keeps_state else first.bootstrap
         bank = Example("bank", bootstrap, tmp_path)
-        assert len(bank.read("events")) > 400
+        assert len(bank.read("events")) > 3 * IN_FLIGHT
         stack.callback(bank.worker.close)
         bank.start()
         check_bank(bank)
