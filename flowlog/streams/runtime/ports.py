@@ -333,6 +333,8 @@ class AppTopics(Protocol):
     counts: dict[str, int]
     """The partition counts; updated in place."""
     ids: Mapping[str, str]
+    cluster_id: str
+    """Empty if the cluster does not tell."""
     definition_id: str
     """Of the app's `Definition`, which is in its definition log; "" if it needs none."""
 

@@ -124,6 +124,7 @@ class Session:
             self.global_rows,
             partition_counts=links.topics.counts,
             topic_ids=links.topics.ids,
+            cluster_id=links.topics.cluster_id,
             wall_clock=clock.now_ms,
             reads_from_start=transport.settings.reads_from_start,
             cluster_option=transport.settings.option,

@@ -21,6 +21,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     inputs: by source topic, its id and the next offset whose record is not in the state.
     current_ms: by the wall clock, when the store last had all of its changelog.
     commit_number: of the last commit that this worker wrote to the store; see `TaskPosition`.
+    cluster_id: a cluster restored from a backup has another, but the same topic ids. "" if not known.
     """
 
     changelog_offset: int = 0
@@ -29,6 +30,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     inputs: dict[str, tuple[str, int]] = {}
     current_ms: int = 0
     commit_number: int = 0
+    cluster_id: str = ""
 
 
 class Store(Protocol):

@@ -80,6 +80,7 @@ class KafkaTopics(TopicWatch):
         super().__init__(cluster, topology, counts)
         self.topology = topology
         self.counts = counts
+        self.cluster_id: str = cluster.metadata().cluster_id or ""
         self._compaction = CompactionWatch(cluster.quick(), topology)
         self._trimmer = Trimmer(cluster, topology)
         definition = define(topology, self.ids)

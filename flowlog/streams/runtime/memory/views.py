@@ -84,6 +84,7 @@ class MemoryTopics:
         self.topology = dataclasses.replace(topology, sorted_before=sorted_before)
         self.counts = cluster.partition_counts() | topology.matched_counts()
         self.ids: Mapping[str, str] = dict(cluster.topic_ids)
+        self.cluster_id = ""
         self._cluster = cluster
         self._named = set(topology.source_topics()) - topology.matched_counts().keys()
         definition = define(topology, self.ids)

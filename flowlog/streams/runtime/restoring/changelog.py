@@ -46,7 +46,10 @@ def start_over(store: Store, now_ms: int) -> None:
     before = store.position()
     if before.changelog_offset or before.inputs:
         store.clear()
-    store.write((), StorePosition(changelog_id=before.changelog_id, current_ms=now_ms))
+    empty = StorePosition(
+        changelog_id=before.changelog_id, current_ms=now_ms, cluster_id=before.cluster_id
+    )
+    store.write((), empty)
 
 
 def start_over_if_stale(store: Store, name: str, now_ms: int) -> None:

@@ -79,9 +79,12 @@ class StateCheck:
         wall_clock: Callable[[], int],
         cluster_option: str,
         find_definition: Callable[[str], Definition | None],
+        *,
+        cluster_id: str = "",
     ) -> None:
         self._topology = topology
         self._topic_ids = topic_ids
+        self._cluster_id = cluster_id
         self._wall_clock = wall_clock
         self._cluster_option = cluster_option
         self._find_definition = find_definition
@@ -118,7 +121,9 @@ class StateCheck:
         changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
         adopt_first_store(node, store, changelog_id, self._wall_clock())
         position = store.position()
-        if known_id(position.changelog_id) != changelog_id:
+        cluster_id = self._cluster_id or position.cluster_id
+        is_of_other_cluster = position.cluster_id not in ("", cluster_id)
+        if known_id(position.changelog_id) != changelog_id or is_of_other_cluster:
             if position != StorePosition():
                 log.warning(
                     "table %s, partition %d: the local state belongs to another cluster, a deleted"
@@ -128,6 +133,8 @@ class StateCheck:
                 )
                 store.clear()
             store.write((), structs.replace(store.position(), changelog_id=changelog_id))
+        if store.position().cluster_id != cluster_id:
+            store.write((), structs.replace(store.position(), cluster_id=cluster_id))
 
     def clear_if_ahead(
         self, stores: Mapping[str, Store], positions: Mapping[str, TaskPosition], partition: int

@@ -82,6 +82,7 @@ class TaskSet:
         pulse: Pulse | None = None,
         find_definition: Callable[[str], Definition | None] = lambda definition_id: None,
         counters: Counters | None = None,
+        cluster_id: str = "",
     ) -> None:
         """Nothing runs yet.
 
@@ -89,9 +90,12 @@ class TaskSet:
             reads_from_start: whether topics without a committed offset are read from the first.
             cluster_option: for the commands that a person may try; see `ClientSettings.option`.
             find_definition: see `AppTopics`.
+            cluster_id: see `AppTopics`.
         """
         self._wall_clock = wall_clock
-        self._check = StateCheck(topology, topic_ids, wall_clock, cluster_option, find_definition)
+        self._check = StateCheck(
+            topology, topic_ids, wall_clock, cluster_option, find_definition, cluster_id=cluster_id
+        )
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""

@@ -14,6 +14,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.ports import Committed
+from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value
@@ -62,6 +63,7 @@ def tasks_of(
     restorer: Any,
     store: MemoryStore | None = None,
     memory: StateMemory | None = None,
+    cluster_id: str = "",
 ) -> TaskSet:
     nothing: Any = None
     return TaskSet(
@@ -74,6 +76,7 @@ def tasks_of(
         topic_ids={"lines": "new", "app-seen-changelog": "new"},
         wall_clock=SystemClock().now_ms,
         memory=memory,
+        cluster_id=cluster_id,
         find_definition={"text": Definition({"seen": StoreDefinition("str json none")})}.get,
     )
 
@@ -120,6 +123,26 @@ def test_a_state_of_another_changelog_is_not_used(changelog_id: str) -> None:
     is_kept = changelog_id == "new"
     assert (store.get(b"ada") is not None) == is_kept
     assert store.position() == StorePosition(5 if is_kept else 0, changelog_id="new")
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "is_kept"),
+    [("a", "restored", False), ("a", "a", True), ("", "a", True), ("a", "", True)],
+)
+def test_a_state_from_before_the_restore_of_a_backup_is_not_used(
+    before: str, now: str, is_kept: bool
+) -> None:
+    """The topic ids are the same, and a standby has no commit number that would give it away."""
+    app = fl.App("app")
+    app.topic("lines", value=str).count(name="seen")
+    store = MemoryStore()
+    position = StorePosition(5, changelog_id="new", cluster_id=before)
+    store.write([(b"ada", pack_value(0, b"1"))], position)
+    tasks = tasks_of(app, EndingRestorer(), store, cluster_id=now)
+    tasks.assign([Committed("lines", 0, 5, None)])
+    assert (store.get(b"ada") is not None) == is_kept
+    start_over(store, 0)
+    assert store.position() == StorePosition(changelog_id="new", cluster_id=now or before)
 
 
 def test_tasks_can_be_dropped_when_one_of_them_did_not_start() -> None:
