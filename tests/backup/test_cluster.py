@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import random
@@ -35,6 +36,7 @@ IN_FLIGHT = 100
 def cluster(tmp_path: Path) -> Iterator[ClusterProcess]:
     with ClusterProcess(tmp_path / "cluster", BROKER) as cluster:
         yield cluster
+    gc.collect()  # Producers that are left would keep connecting to its ports.
 
 
 @pytest.mark.thorough
@@ -42,7 +44,8 @@ def test_each_cut_has_whole_transactions_and_the_causes_of_its_records(
     cluster: ClusterProcess, tmp_path: Path
 ) -> None:
     site = Site(cluster.bootstrap, tmp_path)
-    site.run("topics", "create", "chain", "first", "second", "-p", str(loads.PARTITIONS))
+    options = "-p", str(loads.PARTITIONS), "-c", "min.insync.replicas=2"
+    site.run("topics", "create", "chain", "first", "second", *options)
     with loads.running(
         site.bootstrap, loads.chain, loads.first_version, loads.second_version
     ) as go:
@@ -56,6 +59,8 @@ def test_each_cut_has_whole_transactions_and_the_causes_of_its_records(
             loads.check_chain(bootstrap)
             loads.check_transactions(bootstrap, "first")
             loads.check_transactions(bootstrap, "second")
+            Site(bootstrap, tmp_path).send("chain", [("one replica", "is enough")])
+            assert b"is enough" in [row.value for row in read(bootstrap, "chain")]
 
 
 def test_a_pause_keeps_writes_waiting_and_ends_by_itself(site: Site) -> None:
@@ -139,8 +144,8 @@ def check_bank(bank: Example) -> None:
 @pytest.mark.parametrize(
     "keeps_state",
     [
-        pytest.param(False, marks=pytest.mark.thorough, id="new workers"),
-        pytest.param(True, marks=pytest.mark.slow, id="old state, and the cluster grows"),
+        pytest.param(True, marks=pytest.mark.thorough, id="state newer than the backup"),
+        pytest.param(False, marks=pytest.mark.slow, id="new workers, and the cluster grows"),
     ],
 )
 def test_the_bank_goes_on_from_a_backup_that_was_taken_under_load(
@@ -161,7 +166,7 @@ def test_the_bank_goes_on_from_a_backup_that_was_taken_under_load(
 
     with ExitStack() as stack:
         first = stack.enter_context(BrokerProcess(site.restore(2), BROKER))
-        bootstrap = grow(first, tmp_path, stack) if keeps_state else first.bootstrap
+        bootstrap = first.bootstrap if keeps_state else grow(first, tmp_path, stack)
         bank = Example("bank", bootstrap, tmp_path)
         assert len(bank.read("events")) > 3 * IN_FLIGHT
         stack.callback(bank.worker.close)

@@ -127,3 +127,9 @@ def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> 
 @pytest.mark.thorough
 def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
     assert "\n| 10 | " in _run("benchmarks.acl_change")
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_benchmark_of_backups_prints_its_table() -> None:
+    assert "| backup, peak MB |" in _run("benchmarks.backup")
