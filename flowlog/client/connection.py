@@ -114,7 +114,7 @@ class Connection:
         return taken
 
 
-def response_size(prefix: bytes | memoryview, bytes_max: int) -> int:
+def response_size(prefix: bytes | bytearray | memoryview, bytes_max: int) -> int:
     """The size that a response begins with. Raises OSError if it is out of range."""
     size: int = INT32.unpack_from(prefix)[0]
     if not INT32.size <= size <= bytes_max:

@@ -172,6 +172,7 @@ def test_the_bank_goes_on_from_a_backup_that_was_taken_under_load(
         stack.callback(bank.worker.close)
         bank.start()
         check_bank(bank)
+        assert ("local state belongs to another cluster" in bank.worker.log()) == keeps_state
         with loads.running(bootstrap, bank_commands) as go:
             go()
         check_bank(bank)

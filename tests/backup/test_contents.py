@@ -27,7 +27,7 @@ def test_records_offsets_and_settings_come_back(
 ) -> None:
     site.run("topics", "create", "wide", "-p", "3", "-c", "retention.ms=-1")
     site.send("wide", numbered(0, 20), timestamp=1_234_567, headers=[("from", b"ada")])
-    site.run("topics", "trim", "events", "--before", "4", "--yes")
+    site.run("topics", "trim", "events", "--before", "4", "--execute")
     site.run("quotas", "set", "--user", "ada", "producer_byte_rate=1MB")
     site.run("cluster", "set", "log.retention.ms=999999999")
     with closing(Consumer({"bootstrap.servers": site.bootstrap, "group.id": "g"})) as consumer:

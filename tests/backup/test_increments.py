@@ -113,7 +113,7 @@ def test_records_that_are_deleted_during_or_between_backups(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def trim(offset: int) -> None:
-        site.run("topics", "trim", "events", "--before", str(offset), "--yes")
+        site.run("topics", "trim", "events", "--before", str(offset), "--execute")
 
     after_next_cut(monkeypatch, lambda _: trim(3))
     site.back_up()
