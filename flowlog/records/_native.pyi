@@ -38,6 +38,15 @@ def read_messages(
 ) -> None:
     """Append the records at or after `first_offset` to `out`."""
 
+def take_suffixed(
+    messages: list[Any], start: int, suffix: bytes, time_ms: int, tag: Any, out: list[Any], /
+) -> int:
+    """Strip `suffix` from the values of `messages[start:]`; return the first index that it leaves.
+
+    It stops at a message without key or suffix, or of another class. For each one before, it appends
+    to `out` the highest timestamp so far, at least `time_ms`; the offset; `tag`; and the message.
+    """
+
 def check_records(header: Buffer, body: Buffer, /) -> tuple[int, int, int]:
     """Check a producer's records, whose offset deltas count from 0.
 

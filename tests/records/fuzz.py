@@ -82,11 +82,21 @@ def check_batch(batch: bytes) -> bool:
     if is_dense and not view.is_log_append_time:
         times = [one.timestamp_ms for one in found]
         assert checked == (min(times), max(times), sum(one.key is None for one in found))
+    check_suffix(batch, found)
     batcher = codec.Batcher(1, 1 << 30)
     batcher.add([(one.key, one.value, one.timestamp_ms, one.headers) for one in found], -1, 0)
     if len(batches := batcher.take(True)) == 1:
         assert batches[0][4] == build_batch(found)[HEADER_BYTES:]
     return True
+
+
+def check_suffix(batch: bytes, records: list[Record]) -> None:
+    messages, rows, suffix = [], [], (records[-1].value or b"")[-2:]
+    codec.read_messages(batch, batch[HEADER_BYTES:], "t", 0, 0, messages)
+    fits = (r.key is not None and r.value is not None and r.value.endswith(suffix) for r in records)
+    count = [*fits, False].index(False)
+    assert codec.take_suffixed(messages, 0, suffix, 7, "tag", rows) == len(rows) == count
+    assert [row[3].value() + suffix for row in rows] == [one.value for one in records[:count]]
 
 
 def some_batch(random: Random) -> bytes:

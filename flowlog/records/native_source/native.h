@@ -52,5 +52,6 @@ void free_object(PyObject *self);
 extern PyTypeObject *message_type;
 extern PyType_Spec message_spec, batcher_spec, columns_spec;
 PyObject *read_messages(PyObject *module, PyObject *args);
+PyObject *take_suffixed(PyObject *module, PyObject *args);
 
 #endif

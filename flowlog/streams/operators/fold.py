@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, Final
 
 Bind = Callable[[Any, bytes, int], None]
 """Points the fold's `Ctx` at the current record: message, key bytes, timestamp in ms."""
@@ -51,6 +52,17 @@ class Fold:
         raise TypeError(
             f"{self.name} returned None: return the state, or fl.Tombstone to delete it"
         )
+
+
+_NO_PULSE: Final = SimpleNamespace(is_due=False)
+
+
+def inlined(function: Callable[[Any, Any], Any]) -> tuple[Callable[[Any, Any], Any], Any]:
+    """The function without the wrapper of `Pulse.before`, and that pulse.
+
+    A loop that checks the pulse itself before each call saves a call for each record.
+    """
+    return getattr(function, "__dict__", {}).get("inlined") or (function, _NO_PULSE)
 
 
 def count(name: str) -> Fold:

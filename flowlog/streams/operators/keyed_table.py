@@ -14,7 +14,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 
-from .fold import Fold
+from .fold import Fold, inlined
 from .operator import Table
 from .rows import LEFT, OnFailure, Row
 
@@ -115,7 +115,8 @@ class KeyedTable(KeyedStates):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
-        entries, dirty, fold, init = self._young, self._dirty, self._fold.function, self._fold.init
+        entries, dirty, init = self._young, self._dirty, self._fold.init
+        fold, pulse = inlined(self._fold.function)
         guard, bind = self._fold.needs_guard, self._fold.bind
         for row in rows:
             key, value, timestamp_ms, message, _ = row
@@ -130,6 +131,8 @@ class KeyedTable(KeyedStates):
             try:
                 if bind is not None:
                     bind(message, key, timestamp_ms)
+                if pulse.is_due:
+                    pulse.beat()
                 state = fold(init() if state is UNSET else state, value)
                 if state is None:
                     self._fold.refuse_none()

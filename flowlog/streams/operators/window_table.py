@@ -6,7 +6,7 @@ windows are dictionaries by start; they are checked for closing once per batch.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from math import gcd
 from typing import Any
 
@@ -17,7 +17,7 @@ from flowlog.streams.state.entry import (
     Entry,
     Flushed,
     Update,
-    pack_value,
+    pack_timestamp,
     unpack_value,
 )
 from flowlog.streams.state.store import Store
@@ -37,7 +37,7 @@ from flowlog.streams.windows.kinds import GridWindow
 from flowlog.streams.windows.open_windows import OpenWindows
 from flowlog.streams.windows.stored import stored_starts
 
-from .fold import Fold
+from .fold import Fold, inlined
 from .rows import LEFT, OnFailure, Row
 from .windowed import Waiting, WindowedFold
 
@@ -91,7 +91,8 @@ class WindowTable(WindowedFold):
         if is_hopping:
             self._process_hops(rows)
             return
-        dirty, fold, init = self._dirty, self._fold.function, self._fold.init
+        dirty, init = self._dirty, self._fold.init
+        fold, pulse = inlined(self._fold.function)
         guard, bind = self._fold.needs_guard, self._fold.bind
         size_ms, wait_ms = self._window.size_ms, self._window.wait_ms
         entries: dict[bytes, Entry] = {}
@@ -119,6 +120,8 @@ class WindowTable(WindowedFold):
             try:
                 if bind is not None:
                     bind(message, key, timestamp_ms)
+                if pulse.is_due:
+                    pulse.beat()
                 state = fold(init() if state is UNSET else state, value)
                 if state is None:
                     self._fold.refuse_none()
@@ -139,10 +142,12 @@ class WindowTable(WindowedFold):
 
         The grid is cut into parts: rows of one part and key go into the same windows.
         """
-        dirty, fold, init, bind = self._dirty, self._fold.function, self._fold.init, self._fold.bind
+        dirty, init, bind = self._dirty, self._fold.init, self._fold.bind
+        fold, pulse = inlined(self._fold.function)
         part_ms = gcd(self._window.size_ms, self._window.every_ms)
         parts: dict[int, dict[bytes, list[Entry]]] = {}
         part: dict[bytes, list[Entry]] = {}
+        windows: list[tuple[int, dict[bytes, Entry]]] = []
         part_start_ms = closes_ms = -1
         for row in rows:
             key, value, timestamp_ms, message, stream_time_ms = row
@@ -152,20 +157,26 @@ class WindowTable(WindowedFold):
             if timestamp_ms - timestamp_ms % part_ms != part_start_ms:
                 part_start_ms = timestamp_ms - timestamp_ms % part_ms
                 closes_ms = self._window.first_start_of(part_start_ms) + self._window.wait_ms
-                part = parts.setdefault(part_start_ms, {})
+                part, windows = parts.setdefault(part_start_ms, {}), []
             if closes_ms <= stream_time_ms or part_start_ms < 0:  # late for some of its windows
                 self._add(key, row)
                 continue
             entries = part.get(key)
             if entries is None:
-                entries = part[key] = [
-                    self._entry(key, start_ms) for start_ms in self._starts_over(part_start_ms)
-                ]
+                if not windows:
+                    windows = [
+                        (ms, self._entries_of(ms)) for ms in self._starts_over(part_start_ms)
+                    ]
+                entries = part[key] = []
+                for start_ms, window in windows:
+                    entries.append(window.get(key) or self._load(window, key, start_ms))
             states = []
             try:
                 if bind is not None:
                     bind(message, key, timestamp_ms)
                 for entry in entries:
+                    if pulse.is_due:
+                        pulse.beat()
                     state = entry.value
                     state = fold(init() if state is UNSET else state, value)
                     if state is None:
@@ -282,13 +293,17 @@ class WindowTable(WindowedFold):
         encode = self._serde.encode
         updates = flushed.updates if self._emit.when is When.COMMIT else None
         has_result = self._fold.result is not None
+        affixed_ms, prefix, suffix = None, b"", b""
         for entry in self._dirty:
             entry.is_dirty = False
             key, start_ms, timestamp_ms = entry.key, entry.start_ms, entry.timestamp_ms
             encoded = None if entry.value is UNSET else encode(entry.value)
-            stored = None if encoded is None else pack_value(timestamp_ms, encoded)
-            flushed.changes.append((store_key(key, start_ms), stored))
-            flushed.changelog.append((changelog_key(key, start_ms), encoded, timestamp_ms))
+            stored = None if encoded is None else pack_timestamp(timestamp_ms) + encoded
+            if start_ms != affixed_ms:
+                affixed_ms = start_ms
+                prefix, suffix = store_key(b"", start_ms), changelog_key(b"", start_ms)
+            flushed.changes.append((prefix + key, stored))
+            flushed.changelog.append((key + suffix, encoded, timestamp_ms))
             if updates is None:
                 continue
             if has_result:
@@ -355,7 +370,7 @@ class WindowTable(WindowedFold):
         if self._dirty and (kept := {key: e for key, e in entries.items() if e.is_dirty}):
             self._windows[start_ms] = kept
 
-    def _final_values(self, start_ms: int) -> Iterator[Update]:
+    def _final_values(self, start_ms: int) -> Iterable[Update]:
         entries = self._windows.get(start_ms, {})
         found = {
             key: (entry.value, entry.timestamp_ms)
@@ -370,8 +385,9 @@ class WindowTable(WindowedFold):
                     timestamp_ms, encoded = unpack_value(stored)
                     found[key] = (self._serde.decode(encoded), timestamp_ms)
         suffix = pack_start(start_ms)
-        for key in sorted(found):
-            yield self._final(key + suffix, *found[key])
+        if self._fold.result is not None:
+            return [self._final(key + suffix, *found[key]) for key in sorted(found)]
+        return [(key + suffix, found[key][0], found[key][1], None, None) for key in sorted(found)]
 
     def _expire(self, stream_time_ms: int) -> None:
         """Have the next commit delete windows past retention, from store and changelog alike.

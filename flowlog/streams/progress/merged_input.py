@@ -13,10 +13,13 @@ from base64 import b64decode, b64encode
 from bisect import bisect_left
 from collections.abc import Sequence
 from math import ceil
+from operator import itemgetter
 from typing import Any, Final
 
+from flowlog.records.native import codec
+
 from .inputs import MANY_MESSAGES, InputTopic
-from .marks import EVERYTHING, UNKNOWN_WRITER, take_signature
+from .marks import EVERYTHING, UNKNOWN_WRITER, signature, take_signature
 from .order import TopicOrder
 
 HELD_MAX: Final = 200_000
@@ -69,8 +72,11 @@ class MergedInput(InputTopic):
         self._at = 0
         rows: list[_Row] = []
         last, done, first_offset = self._last, self._done, messages[0].offset()
-        for message in messages:
-            offset = message.offset()
+        native = messages if codec and type(messages[0]) is codec.Message else None
+        at = 0
+        while at < len(messages):
+            message = messages[at]
+            offset, at = message.offset(), at + 1
             if message.key() is None:
                 rows.append((self._note_mark(message), offset, _MARK, message))
                 continue
@@ -80,8 +86,10 @@ class MergedInput(InputTopic):
             before = last.get(writer)
             if before and time_ms < before[0] and (before[1] >= first_offset or self._has(before)):
                 time_ms = before[0]
-            row = last[writer] = time_ms, offset, writer, message
-            rows.append(row)
+            rows.append((time_ms, offset, writer, message))
+            if type(native) is list and writer != UNKNOWN_WRITER:  # the rest of the writer's run
+                at = codec.take_suffixed(native, at, signature(writer), time_ms, writer, rows)
+            last[writer] = rows[-1]
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
         if rows:
@@ -166,9 +174,9 @@ class MergedInput(InputTopic):
         self._at += len(rows)
         self.progress.note_taken(len(rows))
         self._next_offset = None
-        for writer, offset in {row[2]: row[1] for row in rows}.items():
+        for writer, offset in dict(map(itemgetter(2, 1), rows)).items():
             self._done[writer] = offset + 1
-        return [message for _, _, _, message in rows]
+        return list(map(itemgetter(3), rows))
 
     # Commits
 
@@ -176,7 +184,7 @@ class MergedInput(InputTopic):
     def next_offset(self) -> int:
         """The offset below which all messages are processed."""
         if self._next_offset is None:
-            waiting = (offset for _, offset, _, _ in self._rows[self._at :])
+            waiting = map(itemgetter(1), self._rows[self._at :])
             self._next_offset = min(waiting, default=self._end_offset)
         return self._next_offset
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from base64 import b64encode
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -10,6 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowlog.records.batch import HEADER_BYTES
+from flowlog.records.builder import build_batch
+from flowlog.records.native import codec
+from flowlog.records.record import Record
 from flowlog.streams.progress import merged_input
 from flowlog.streams.progress.inputs import Inputs, InputTopic
 from flowlog.streams.progress.marks import (
@@ -341,3 +346,25 @@ def test_other_topics_wait_for_a_writer_that_kept_up_and_is_silent(end: str) -> 
     else:
         topic.order.received.expect_no_marks()
     assert topic.until_ms == EVERYTHING
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_messages_of_the_native_codec_are_ordered_like_any_others(seed: int) -> None:
+    chance, log, writer = random.Random(seed), Log(), 0
+    for _ in range(300):
+        writer = chance.randrange(3) if chance.random() < 0.2 else writer
+        chance.choices([log.record, log.mark], [9, 1])[0](writer, chance.randrange(1, 1_000))
+    plain, native = log.read(), []
+    batch = build_batch([Record(m.key(), m.value(), (), m.timestamp()[1]) for m in plain])
+    codec.read_messages(batch, batch[HEADER_BYTES:], TOPIC, 0, 0, native)
+    cuts, done = [0, *sorted(chance.sample(range(1, 300), 5)), 300], b"\0\1\0\0\0\x40"
+    results = []
+    for messages in plain, native:
+        topic, taken = merged(3, done=b64encode(done).decode()), []
+        for begin, end in pairwise(cuts):
+            topic.add(messages[begin:end])
+            taken += [(m.offset(), m.value()) for m in topic.take(20 if end < 300 else 300)]
+            taken.append((topic.next_offset, topic.pack_done()))
+        results.append(taken)
+    assert results[0] == results[1]
+    assert len(results[0]) > 200

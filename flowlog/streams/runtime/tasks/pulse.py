@@ -35,13 +35,14 @@ class Pulse:
         self.on_beat()
 
     def before(self, function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
-        """Wrap the function of a fold or a join: operators know nothing of the pulse."""
+        """Wrap the function of a fold or a join: see `operators.fold.inlined`."""
 
         def call(first: Any, second: Any) -> Any:
             if self.is_due:
                 self.beat()
             return function(first, second)
 
+        vars(call)["inlined"] = function, self
         return call
 
     def before_each(self, results: Iterable[T]) -> Iterator[T]:
