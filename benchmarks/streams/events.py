@@ -23,6 +23,7 @@ HOP_EVERY_MS: Final = WINDOW_MS
 SESSION_GAP_MS: Final = (
     29_995  # no two events are exactly so far apart: some count that in, some not
 )
+SLOW_MS: Final = 100
 START_MS: Final = 1_760_000_040_000  # a whole minute
 
 _STEP_MS = 10  # event time goes on by so much from one event to the next
@@ -142,8 +143,22 @@ def _sessions(everything: Iterator[Event]) -> Counter[object]:
     return done
 
 
+def _slow_sums(everything: Iterator[Event]) -> Any:
+    totals: Counter[str] = Counter()
+    for event in everything:
+        if event.ms >= SLOW_MS:
+            totals[event.page] += event.ms
+    return totals.items()
+
+
+def _doubled(everything: Iterator[Event]) -> Any:
+    return ((event.user, event.ms * 2) for event in everything)
+
+
 _ANSWERS: Final[dict[str, Callable[[Iterator[Event]], Any]]] = {
-    "map": lambda everything: ((event.user, event.ms * 2) for event in everything),
+    "map": _doubled,
+    "columns-map": _doubled,
+    "columns": _slow_sums,
     "filter": lambda everything: ((one.user, one.ms) for one in everything if one.ms < 500),
     "count": lambda everything: Counter(event.user for event in everything).items(),
     "tumbling": _sums(_minute),
@@ -160,13 +175,13 @@ _ANSWERS: Final[dict[str, Callable[[Iterator[Event]], Any]]] = {
 def normalised(job: str, records: Records) -> Counter[object]:
     """A framework's output in one shape; for counts and sums the last value of each key."""
     records = [record for record in records if not record[0].startswith(b"closer")]
-    if job in ("map", "filter"):
+    if job in ("map", "filter", "columns-map"):
         rows = (orjson.loads(value) for _, value in records)
         return Counter((row["user"], row["ms"]) for row in rows)
     if job == "join":
         rows = (orjson.loads(value) for _, value in records)
         return Counter((row["user"], row["ms"], row["country"]) for row in rows)
-    if job in ("count", "rekey"):
+    if job in ("count", "rekey", "columns"):
         return Counter(last_values(records).items())
     if job == "session":
         return Counter(_session(key, orjson.loads(value)) for key, value in records)

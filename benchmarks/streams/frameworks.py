@@ -24,6 +24,8 @@ JOBS: Final = {
     "session": "session sum, on close",
     "join": "join with a table",
     "rekey": "count by another key",
+    "columns": "filter, group and sum on frames",
+    "columns-map": "map to a topic on frames",
     RESTORE: "restore of a store, keys",
 }
 WINDOWED: Final = ("tumbling", "hopping", "session")

@@ -116,11 +116,12 @@ def test_the_scale_benchmark_prints_its_table() -> None:
 @pytest.mark.e2e
 @pytest.mark.thorough
 def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> None:
-    jobs = "map,filter,count,tumbling,restore"
+    jobs = "map,filter,count,tumbling,columns,restore"
     table = _run("benchmarks.streams", "--frameworks", "flowlog", "--jobs", jobs)
 
     for job in ("map to a topic", "count per key", "tumbling sum, on close", "restore of a store"):
         assert f"| {job}" in table
+    assert "| filter, group and sum on frames" in table
 
 
 @pytest.mark.e2e

@@ -1,6 +1,7 @@
 import java.time.Duration;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.common.utils.Bytes;
+import org.apache.kafka.streams.KeyValue;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Consumed;
 import org.apache.kafka.streams.kstream.EmitStrategy;
@@ -40,7 +41,7 @@ public final class Jobs {
             Consumed.with(Serdes.String(), Json.of(Event.class))
                 .withTimestampExtractor(new Event.Time()));
         switch (job) {
-            case "map" -> map(events, target);
+            case "map", "columns-map" -> map(events, target);
             case "filter" -> filter(events, target);
             case "count", "restore" -> count(events, target);
             case "tumbling" -> sum(events, target, TimeWindows.ofSizeWithNoGrace(WINDOW));
@@ -49,6 +50,7 @@ public final class Jobs {
             case "session" -> sessions(events, target);
             case "join" -> join(events, builder, source + "-users", target);
             case "rekey" -> rekey(events, target);
+            case "columns" -> slowSums(events, target);
             default -> throw new IllegalArgumentException(job);
         }
     }
@@ -87,6 +89,20 @@ public final class Jobs {
                 return event.page();
             }, Grouped.with(Serdes.String(), Json.of(Event.class)))
             .aggregate(() -> 0L, (page, event, count) -> count + 1, store)
+            .toStream()
+            .to(target, Produced.with(Serdes.String(), Json.of(Long.class)));
+    }
+
+    private static void slowSums(KStream<String, Event> events, String target) {
+        Materialized<String, Long, KeyValueStore<Bytes, byte[]>> store =
+            Materialized.with(Serdes.String(), Serdes.Long());
+        events.filter((user, event) -> {
+                sayFirst();
+                return event.ms() >= 100;
+            })
+            .map((user, event) -> KeyValue.pair(event.page(), (long) event.ms()))
+            .groupByKey(Grouped.with(Serdes.String(), Serdes.Long()))
+            .reduce(Long::sum, store)
             .toStream()
             .to(target, Produced.with(Serdes.String(), Json.of(Long.class)));
     }

@@ -62,6 +62,10 @@ def build(job: str, source: str, target: str, name: str, processing: Processing)
         _count(app, events, app.topic(target, value=int))
     elif job == "join":
         _join(app, events, app.table(f"{source}-users", value=User), app.topic(target, value=Visit))
+    elif job.startswith("columns"):
+        from benchmarks.streams.programs import flowlog_frames  # Only these jobs load Polars.
+
+        flowlog_frames.add(job, app, events, target, Doubled, lambda: First.said or First.say())
     elif job == "rekey":
         _rekey(app, events, app.topic(target, value=int))
     else:
