@@ -208,12 +208,13 @@ def _by_librdkafka(cluster: Cluster, topic: str, progress: _Progress) -> Batches
             for partition, end in reader.reached_ends.items():
                 progress.advance(partition.number, end)
             if size_bytes >= BATCH_BYTES or len(records) >= BATCH_ROWS:
-                yield _batch_of(records)
+                yield batch_of(records)
                 records, size_bytes = [], 0
     if records:
-        yield _batch_of(records)
+        yield batch_of(records)
 
 
-def _batch_of(records: Sequence[ReceivedRecord]) -> Any:
+def batch_of(records: Sequence[ReceivedRecord]) -> Any:
+    """A batch of `RAW`."""
     columns = {name: [getattr(one, name) for one in records] for name in RAW.names}
     return pa.record_batch(columns, schema=RAW)

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from flowlog.errors import ConfigError
+from flowlog.extras import require
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.reading import WAIT, Reader, read_options
@@ -26,10 +27,14 @@ from .sending import encode_record, send_record
 from .sources import TableChanges, TopicRecords
 
 if TYPE_CHECKING:
+    import polars
+
     from flowlog.streams.runtime.runnable import RunnableApp
 
 K = TypeVar("K")
 V = TypeVar("V")
+
+Readable = Topic[Any, Any] | Table[Any, Any] | WindowedTable[Any, Any]
 
 
 class Client:
@@ -137,6 +142,64 @@ class Client:
         self._check(table, Table | WindowedTable, "a table")
         source = TableChanges(self._connection, table._as_node(), snapshot=snapshot)
         return BlockingFeed(self._connection, source, source.decode, timeout)
+
+    def to_arrow(
+        self,
+        source: Readable,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        skip_invalid: bool = False,
+    ) -> Any:
+        """A topic's committed records, or a table's rows, as a `pyarrow.Table` in memory.
+
+        Args:
+            source: a table needs a running worker.
+            since, until: the records with timestamps in `[since, until)`, or the windows that overlap
+                it. A time is as in `WindowedTable.windows`, such as `"-1h"`.
+            skip_invalid: leave out what does not fit the declared types, with a warning.
+
+        Raises:
+            FlowlogError: INVALID_RECORD; or the error of the cluster or of a worker.
+        """
+        self._check(source, Topic | Table | WindowedTable, "a topic or a table")
+        require("pyarrow", extra="parquet", needed_by="to_arrow")
+        from flowlog.frames.declared import read_table, read_topic
+
+        if isinstance(source, Topic):
+            return read_topic(self._connection, source, since, until, skips=skip_invalid)
+        return read_table(self._queries(), source._as_node(), since, until, skips=skip_invalid)
+
+    def to_polars(
+        self,
+        source: Readable,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        skip_invalid: bool = False,
+    ) -> polars.DataFrame:
+        """Like `to_arrow`."""
+        for module in "polars", "pyarrow":
+            require(module, extra="polars", needed_by="to_polars")
+        import polars
+
+        return polars.DataFrame(
+            self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
+        )
+
+    def to_pandas(
+        self,
+        source: Readable,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        skip_invalid: bool = False,
+    ) -> Any:
+        """Like `to_arrow`. The columns keep Arrow's types, so a null turns no integer into a float."""
+        pandas = require("pandas", extra="pandas", needed_by="to_pandas")
+        require("pyarrow", extra="pandas", needed_by="to_pandas")
+        table = self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
+        return table.to_pandas(types_mapper=pandas.ArrowDtype)
 
     def _queries(self) -> QueryService:
         """A worker in this process may be the only way to its tables."""
