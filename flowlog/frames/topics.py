@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
@@ -53,6 +53,17 @@ def open_topics(
     Raises:
         ClientError: TOPIC_NOT_FOUND, or the cluster does not respond.
     """
+    ranges, formats = committed_ranges(cluster, topics, watch), Formats(schemas)
+    return {
+        topic: TopicSource(cluster, topic, ranges[topic], options, formats, watch)
+        for topic, options in topics.items()
+    }
+
+
+def committed_ranges(
+    cluster: Cluster, topics: Collection[str], watch: Watch
+) -> dict[str, dict[int, OffsetRange]]:
+    """What can be read now, by topic and partition. Raises as `open_topics`."""
     wanted = [one for topic in topics for one in offsets.partitions_of(cluster, topic)]
     written = offsets.end_offsets(cluster, wanted)
     ends, starts = (
@@ -64,11 +75,7 @@ def open_topics(
     ranges: dict[str, dict[int, OffsetRange]] = {topic: {} for topic in topics}
     for one in wanted:
         ranges[one.topic][one.number] = OffsetRange(starts[one], max(starts[one], ends[one]))
-    formats = Formats(schemas)
-    return {
-        topic: TopicSource(cluster, topic, ranges[topic], options, formats, watch)
-        for topic, options in topics.items()
-    }
+    return ranges
 
 
 class TopicSource(Source):
@@ -108,6 +115,21 @@ class TopicSource(Source):
         columns = RecordColumns(self.name, self._formats, self.options.key, form)
         self._learn(columns, self.raw() if self.options.samples_all else sample)
         return columns
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether no value has been seen to take columns from."""
+        return not self.columns.layout.columns
+
+    def move_to(self, ranges: Mapping[int, OffsetRange]) -> None:
+        """Stand for other records from now on. The columns stay, if there are any."""
+        if self.is_blank:
+            del self.columns
+        self.ranges = ranges
+
+    def learn_all(self) -> None:
+        """Widen the columns to hold every record, not only the sample."""
+        self._learn(self.columns, self.raw())
 
     def _sample(self) -> list[Any]:
         """Compaction and aborted transactions leave holes, so the window grows until it has values."""

@@ -1,0 +1,1 @@
+"""`flowlog sql`: the command, its output and its shell."""

@@ -1,0 +1,152 @@
+"""`flowlog sql`: its options, and whether it runs a query or the shell."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from flowlog.cli import options
+from flowlog.cli.commands import Command
+from flowlog.cli.consume import sigterm_as_ctrl_c
+from flowlog.extras import require
+from flowlog.text_files import user_path
+from flowlog.text_values import parse_size, plural
+
+if TYPE_CHECKING:
+    from flowlog.sql.catalog import Decoding
+
+_FORMATS: Final = ("auto", "json", "registry", "msgpack", "debezium", "text", "bytes")
+_SUFFIXES: Final = ("csv", "jsonl", "json", "parquet")
+_MEMORY_MIN_BYTES: Final = 32 << 20
+
+
+@click.command("sql", cls=Command)
+@click.argument("query", required=False)
+@click.option("--follow", is_flag=True, help="Go on as records arrive, until Ctrl-C.")
+@click.option(
+    "--file",
+    type=click.Path(dir_okay=False),
+    metavar="FILE",
+    help="Write the result to this .csv, .jsonl, .json or .parquet file; .gz compresses.",
+)
+@click.option("--keep-formulas", is_flag=True, help="In CSV, put no ' before text such as =1+1.")
+@click.option(
+    "--value-format",
+    multiple=True,
+    metavar="[TOPIC=]FORMAT",
+    help=f"{', '.join(_FORMATS)}. The default, auto, looks at the records.",
+)
+@click.option("--key-format", multiple=True, metavar="[TOPIC=]FORMAT", help="As --value-format.")
+@click.option(
+    "--registry", metavar="URL", help="The schema registry; FLOWLOG_REGISTRY unless given."
+)
+@click.option(
+    "--on-error",
+    type=click.Choice(["fail", "null"]),
+    default="fail",
+    help="For a key or value that does not decode: fail (default), or make it null and warn.",
+)
+@click.option(
+    "--sample",
+    type=click.Choice(["ends", "all"]),
+    default="ends",
+    help="Take a topic's columns from its first and last records (default), or from all.",
+)
+@click.option(
+    "--memory",
+    default="1GiB",
+    metavar="SIZE",
+    help="For sorts, groups and joins, which then use temporary files (default 1GiB).",
+)
+def command(
+    query: str | None, follow: bool, file: str | None, keep_formulas: bool, **given: Any
+) -> None:
+    """Query topics and the tables of apps with SQL.
+
+    The dialect is DuckDB's. A topic is a table of its committed records: a column for each field of
+    the values, and _key, _timestamp, _partition, _offset, _headers and _deleted. APP.TABLE is a table
+    of a running app. SHOW TABLES lists both, and DESCRIBE shows the columns.
+
+    Without QUERY it reads standard input, or on a terminal opens a shell.
+    """
+    chosen = options.current()
+    form = _form(file, chosen.output)
+    opens_shell = query is None and sys.stdin.isatty()
+    if opens_shell and (follow or file):
+        raise click.UsageError("--follow and --file need a QUERY")
+    if follow and (file or form == "json"):
+        raise click.UsageError("--follow never completes a file or a JSON list; use -o jsonl")
+    if (memory_bytes := parse_size(given["memory"])) < _MEMORY_MIN_BYTES:
+        raise click.UsageError("--memory must be at least 32MiB")
+    for module in ("duckdb", "pyarrow", "prompt_toolkit")[: 3 if opens_shell else 2]:
+        require(module, extra="duckdb", needed_by="flowlog sql")
+    from flowlog.cli.export_files import output_file
+    from flowlog.sql.session import Session
+
+    from .printing import Printer
+
+    decoding = _decoding(given)
+    with ExitStack() as stack:
+        session = Session(chosen.cluster(), stack, decoding, memory_bytes=memory_bytes)
+        for topic in decoding.by_topic:
+            session.cluster.partitions_of(topic)
+        if opens_shell:
+            from .shell import Shell
+
+            printer = Printer(session, sys.stdout.buffer, form, keeps_formulas=keep_formulas)
+            return Shell(session, printer).run()
+        statements = session.split(_standard_input() if query in (None, "-") else str(query))
+        if not statements:
+            raise click.UsageError("the query is empty")
+        with sigterm_as_ctrl_c(), output_file(user_path(file) if file else None) as out:
+            printer = Printer(session, out, form, keeps_formulas=keep_formulas)
+            for number, text in enumerate(statements, 1):
+                with session.query(text) as one:
+                    (printer.follow if follow and number == len(statements) else printer.run)(one)
+            if file and not printer.has_written:
+                raise click.UsageError("--file needs a query that gives rows")
+    if file:
+        chosen.note(f"{plural(printer.row_count, 'row')} written to {file}")
+    return None
+
+
+def _standard_input() -> str:
+    return sys.stdin.buffer.read().decode("utf-8-sig", "surrogateescape")
+
+
+def _form(file: str | None, output: str) -> str:
+    if file is None:
+        return output or "table"
+    suffix = file.lower().removesuffix(".gz").rpartition(".")[2]
+    if suffix in _SUFFIXES and output not in ("", suffix):
+        raise click.UsageError(f"-o {output} does not fit the name {file}")
+    if suffix not in _SUFFIXES and not output:
+        raise click.UsageError(f"{file} does not end in .{', .'.join(_SUFFIXES)}; add -o")
+    return output or suffix
+
+
+def _decoding(given: dict[str, Any]) -> Decoding:
+    from flowlog.frames.topics import TopicOptions
+    from flowlog.sql.catalog import Decoding
+
+    keys, values = (_formats(part, given[f"{part}_format"]) for part in ("key", "value"))
+
+    def options_of(topic: str) -> TopicOptions:
+        key, value = (one.get(topic, one.get("", "auto")) for one in (keys, values))
+        return TopicOptions(key, value, given["on_error"], samples_all=given["sample"] == "all")
+
+    by_topic = {topic: options_of(topic) for topic in keys | values if topic}
+    return Decoding(options_of(""), by_topic, given["registry"])
+
+
+def _formats(part: str, texts: tuple[str, ...]) -> dict[str, Any]:
+    """By topic; the empty name stands for all."""
+    found = dict(text.rpartition("=")[::2] for text in texts)
+    if unknown := set(found.values()).difference(_FORMATS):
+        raise click.UsageError(
+            f"--{part}-format {min(unknown)!r} is not one of {', '.join(_FORMATS)}"
+        )
+    return found

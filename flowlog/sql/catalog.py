@@ -1,0 +1,177 @@
+"""The topics and tables that the names in a statement stand for."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from functools import cache, cached_property
+from typing import Final
+
+import duckdb
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import NOT_ALLOWED
+from flowlog.errors import FlowlogError
+from flowlog.frames.source import Source, Watch
+from flowlog.frames.topics import TopicOptions, TopicSource, open_topics
+from flowlog.registry.display import Decoder
+
+MAIN: Final = "main"
+Place = tuple[str, str]
+"""A schema and a name in DuckDB. An app is a schema."""
+
+_PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_DOTTED: Final = re.compile(r'"([\w-]*\.[\w.-]*)"')
+
+
+def quoted(*names: str) -> str:
+    """A name in SQL, with its schema if there are two."""
+    return ".".join('"{}"'.format(name.replace('"', '""')) for name in names)
+
+
+def as_typed(*names: str) -> str:
+    """Like `quoted`, without the quotes that plain names do not need."""
+    return ".".join(
+        name if _PLAIN.fullmatch(name) and name.lower() not in _keywords() else quoted(name)
+        for name in names
+    )
+
+
+@cache
+def _keywords() -> frozenset[str]:
+    with duckdb.connect() as connection:
+        words = connection.execute("from duckdb_keywords()").fetchall()
+    return frozenset(word for word, kind, *_ in words if kind in ("reserved", "type_function"))
+
+
+@dataclass(frozen=True, slots=True)
+class Decoding:
+    """How topics are decoded: each by its own options, or else by the common ones."""
+
+    common: TopicOptions = field(default_factory=TopicOptions)
+    by_topic: Mapping[str, TopicOptions] = field(default_factory=dict)
+    registry: str | None = None
+
+
+class Catalog:
+    """The sources of one statement. Each is opened when DuckDB first misses its name."""
+
+    def __init__(
+        self, cluster: Cluster, decoding: Decoding, schemas: Decoder, stack: ExitStack, watch: Watch
+    ) -> None:
+        self.sources: dict[Place, Source] = {}
+        self._cluster, self._decoding, self._schemas = cluster, decoding, schemas
+        self._stack, self._watch = stack, watch
+        self._copies: dict[Place, Source] = {}
+
+    @cached_property
+    def topic_names(self) -> tuple[str, ...]:
+        return self._cluster.topic_names()
+
+    @cached_property
+    def _workers(self) -> dict[Place, str]:
+        from flowlog.frames.tables import find_tables
+
+        return find_tables(self._cluster)
+
+    @property
+    def topics(self) -> list[TopicSource]:
+        """Those that are open."""
+        return [one for one in self.sources.values() if isinstance(one, TopicSource)]
+
+    def names(self) -> dict[str, str]:
+        """Whether it is a topic or a table, for each name as it is typed. None is internal."""
+        topics = {as_typed(name): "topic" for name in self.topic_names if name[0] != "_"}
+        return topics | {as_typed(*place): "table" for place in sorted(self._workers)}
+
+    def forget_tables(self) -> bool:
+        """Have the tables of apps read again. Returns whether there were any."""
+        had_tables = bool(self._copies)
+        self.sources = {(MAIN, one.name): one for one in self.topics}
+        self._copies.clear()
+        self._stack.close()
+        vars(self).pop("_workers", None)
+        return had_tables
+
+    def open_dotted(self, text: str) -> None:
+        """Open topics such as "orders.json", which DuckDB would take for files."""
+        for name in dict.fromkeys(_DOTTED.findall(text)):
+            if name in self.topic_names:
+                self._open_topic(name, text)
+
+    def open(self, schema: str | None, name: str, text: str) -> None:
+        """Open one more source that may be the missing one.
+
+        Args:
+            schema: None if DuckDB has it, and so does not name it.
+            text: the statement.
+
+        Raises:
+            FlowlogError: there is none, or several.
+        """
+        apps = [app for app, _ in self.sources if app != MAIN] if schema is None else [schema]
+        for place in self._tables(name, apps) if apps else ():
+            if place not in self.sources:
+                return self._open_table(place, place)
+        if schema is not None or any(_same(place, (MAIN, name)) for place in self.sources):
+            raise self._missing(name if schema is None else f"{schema}.{name}")
+        topics = [one for one in self.topic_names if one.lower() == name.lower()]
+        if name in topics or len(topics) == 1:
+            return self._open_topic(name if name in topics else topics[0], text)
+        tables = [] if topics else self._tables(name, None)
+        if len(tables) == 1:
+            return self._open_table((MAIN, name), tables[0])
+        if meanings := [*map(as_typed, topics), *(as_typed(*one) for one in tables)]:
+            raise FlowlogError(f"{name} could be {' or '.join(meanings)}", code="SQL_ERROR")
+        raise self._missing(name)
+
+    def _tables(self, name: str, apps: Iterable[str] | None) -> list[Place]:
+        return [
+            place
+            for place in self._workers
+            if any(_same(place, (app, name)) for app in ([place[0]] if apps is None else apps))
+        ]
+
+    def _open_topic(self, name: str, text: str) -> None:
+        for twin in self.topic_names:
+            is_twin = twin != name and twin.lower() == name.lower()
+            if is_twin and re.search(rf"(?<![\w.-]){re.escape(twin)}(?![\w-])", text):
+                raise FlowlogError(
+                    f"one statement cannot name both {name} and {twin}: SQL ignores case",
+                    code="SQL_ERROR",
+                )
+        options = {name: self._decoding.by_topic.get(name, self._decoding.common)}
+        opened = open_topics(self._cluster, options, self._schemas, self._watch)
+        self.sources[MAIN, name] = opened[name]
+
+    def _open_table(self, place: Place, table: Place) -> None:
+        from flowlog.frames.tables import open_table
+
+        if table not in self._copies:
+            address = self._workers[table]
+            self._copies[table] = open_table(
+                self._cluster, address, table[1], self._stack, self._watch
+            )
+        self.sources[place] = self._copies[table]
+
+    def _missing(self, name: str) -> FlowlogError:
+        if (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
+            return refusal
+        known = {one: as_typed(one) for one in self.topic_names}
+        for place in self._workers:
+            known |= dict.fromkeys((place[1], ".".join(place)), as_typed(*place))
+        close = get_close_matches(name, known, n=1)
+        return FlowlogError(
+            f"there is no topic or table {name!r}",
+            code="SQL_ERROR",
+            hint=f"did you mean {known[close[0]]}?"
+            if close
+            else "SHOW TABLES lists them; the tables of an app need a running worker",
+        )
+
+
+def _same(first: Place, second: Place) -> bool:
+    return [part.lower() for part in first] == [part.lower() for part in second]

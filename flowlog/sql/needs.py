@@ -1,0 +1,169 @@
+"""Which columns and records of each source a statement can use, from DuckDB's plan for it.
+
+The answer may include too much, never too little: DuckDB still applies every condition, and any
+part of the plan that is not understood selects everything.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from flowlog.client.offsets import OffsetRange
+from flowlog.frames.source import Selection
+
+Node = dict[str, Any]
+Span = tuple[int, int]
+"""Both ends are inclusive."""
+
+_ALL: Final[Span] = (-(2**63), 2**63 - 1)
+_TYPES: Final = {
+    "_partition": "INTEGER",
+    "_offset": "BIGINT",
+    "_timestamp": "TIMESTAMP WITH TIME ZONE",
+}
+_OPTIMIZERS: Final = (
+    *("expression_rewriter", "filter_pushdown", "unused_columns"),
+    *("cte_inlining", "cte_filter_pusher"),
+)
+"""The plan is made on empty tables, so no optimizer that looks at the rows may take part."""
+_ROW_BY_ROW: Final = {"LOGICAL_GET", "LOGICAL_FILTER", "LOGICAL_PROJECTION", "LOGICAL_UNNEST"}
+
+
+@dataclass(frozen=True, slots=True)
+class Scan:
+    """One use of a table: its columns, and the values that conditions leave to `_TYPES`."""
+
+    columns: frozenset[str]
+    spans: dict[str, list[Span]]
+
+
+@dataclass(frozen=True, slots=True)
+class Needs:
+    """Without scans of a table, nothing is known about its use."""
+
+    scans: dict[tuple[str, str], list[Scan]] = field(default_factory=dict)
+    """By schema and table, in lower case."""
+    has_star: bool = True
+    """Whether a field that has no column yet could change the result."""
+    is_row_by_row: bool = False
+    """Whether each row of the result comes from one row of one table."""
+
+
+def find_needs(connection: Any, text: str) -> Needs:
+    """Call it in the transaction that runs the statement, so that `now()` is the same."""
+    others = connection.execute(
+        "select string_agg(name) from duckdb_optimizers() where name not in ?", [_OPTIMIZERS]
+    ).fetchall()[0][0]
+    connection.execute("set disabled_optimizers = ?", [others])
+    plan = _document(connection, "json_serialize_plan(?, optimize := true)", text)
+    connection.execute("reset disabled_optimizers")
+    if plan["error"]:
+        return Needs()
+    operators = [one for one in nodes(plan) if str(one.get("type")).startswith("LOGICAL_")]
+    reads = [one for one in operators if one["type"] == "LOGICAL_GET"]
+    scans: dict[tuple[str, str], list[Scan]] = {}
+    for read in reads:
+        if "table" in (table := read.get("function_data") or {}):
+            place = table["schema"].lower(), table["table"].lower()
+            scans.setdefault(place, []).append(_scan(read))
+    tree = syntax_tree(connection, text)
+    has_star = tree["error"] or any(
+        one.get("class") == "STAR" or one.get("ref_type") == "NATURAL" for one in nodes(tree)
+    )
+    return Needs(scans, has_star, len(reads) == 1 and {o["type"] for o in operators} <= _ROW_BY_ROW)
+
+
+def syntax_tree(connection: Any, text: str) -> Node:
+    """Its field `error` is true for any statement but a query."""
+    return _document(connection, "json_serialize_sql(?)", text)
+
+
+def _document(connection: Any, call: str, text: str) -> Node:
+    try:
+        found: Node = json.loads(
+            connection.execute(f"select system.main.{call}", [text]).fetchall()[0][0]
+        )
+    except (ValueError, RecursionError):
+        return {"error": True}
+    return found
+
+
+def nodes(document: Any) -> Iterator[Node]:
+    """Every object in it."""
+    left = [document]
+    while left:
+        if isinstance(one := left.pop(), dict):
+            yield one
+            left += one.values()
+        elif isinstance(one, list):
+            left += one
+
+
+def _scan(read: Node) -> Scan:
+    names = dict(enumerate(read["names"]))
+    used = [names.get(one["index"], "") for one in read.get("column_indexes", ())]
+    spans = {name: [_ALL] for name in _TYPES}
+    if read.get("table_filters_by_projection"):
+        for one in read["table_filters"].get("filters", ()):
+            if (name := used[one["key"]]) in spans:
+                spans[name] = _both(spans[name], _spans(one["value"], _TYPES[name]))
+    return Scan(frozenset(used), spans)
+
+
+def _spans(condition: Node, kind: str) -> list[Span]:
+    match condition.get("filter_type", "").removeprefix("LEGACY_"):
+        case "OPTIONAL_FILTER" if condition.get("child_filter"):
+            return _spans(condition["child_filter"], kind)
+        case "CONSTANT_COMPARISON":
+            return [_compared(condition["comparison_type"], condition["constant"], kind)]
+        case "IN_FILTER":
+            return [_compared("COMPARE_EQUAL", one, kind) for one in condition["values"]]
+        case "CONJUNCTION_OR":
+            return [span for one in condition["child_filters"] for span in _spans(one, kind)]
+        case "CONJUNCTION_AND":
+            spans = [_ALL]
+            for one in condition["child_filters"]:
+                spans = _both(spans, _spans(one, kind))
+            return spans
+    return [_ALL]
+
+
+def _compared(comparison: str, constant: Node, kind: str) -> Span:
+    value = constant.get("value")
+    if constant["type"]["id"] != kind or not isinstance(value, int):
+        return _ALL
+    return {
+        "COMPARE_EQUAL": (value, value),
+        "COMPARE_LESSTHAN": (_ALL[0], value - 1),
+        "COMPARE_LESSTHANOREQUALTO": (_ALL[0], value),
+        "COMPARE_GREATERTHAN": (value + 1, _ALL[1]),
+        "COMPARE_GREATERTHANOREQUALTO": (value, _ALL[1]),
+    }.get(comparison, _ALL)
+
+
+def _both(first: Sequence[Span], second: Sequence[Span]) -> list[Span]:
+    spans = {(max(a[0], b[0]), min(a[1], b[1])) for a in first for b in second}
+    return [(low, high) for low, high in spans if low <= high]
+
+
+def selection_of(scans: Sequence[Scan], partitions: Collection[int]) -> Selection:
+    """The records of a topic with these partitions that any of the scans can use."""
+    offsets = {}
+    for number in partitions:
+        readers = [one for one in scans if _both(one.spans["_partition"], [(number, number)])]
+        if spans := [span for one in readers for span in one.spans["_offset"]]:
+            low, high = _hull(spans)
+            offsets[number] = OffsetRange(low, high + 1)
+    first_us, last_us = _hull([span for one in scans for span in one.spans["_timestamp"]] or [_ALL])
+    return Selection(
+        offsets,
+        since_ms=None if first_us == _ALL[0] else first_us // 1000,
+        until_ms=None if last_us == _ALL[1] else last_us // 1000 + 1,
+    )
+
+
+def _hull(spans: Sequence[Span]) -> Span:
+    return min(low for low, _ in spans), max(high for _, high in spans)

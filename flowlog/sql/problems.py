@@ -1,0 +1,83 @@
+"""DuckDB's errors as ours."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import Any, Final
+
+from flowlog.errors import FlowlogError
+from flowlog.logs import shortened
+
+from .catalog import as_typed
+from .lockdown import refusal
+
+_NO_SCHEMA: Final = re.compile(
+    r'Table with name "(?P<schema>.+)\.(?P<name>.+)" does not exist because schema "(?P=schema)"'
+)
+_EXCERPT_BYTES: Final = 30
+
+
+class Problem:
+    """What DuckDB says about an error, when `errors_as_json` is set."""
+
+    def __init__(self, error: Exception) -> None:
+        text = str(error)
+        kind = text.partition(" Error: ")[0]
+        self._fields: dict[str, Any] = {"exception_message": text, "exception_type": kind}
+        with suppress(ValueError):
+            start = text.index('{"exception_type"')
+            self._fields = json.JSONDecoder().raw_decode(text, start)[0]
+        self.message: str = self._fields["exception_message"]
+        self.kind: str = self._fields.get("exception_type", "")
+
+    def missing_table(self) -> tuple[str | None, str] | None:
+        """The schema, if that is missing too, and the name."""
+        if self.kind == "Catalog" and self._fields.get("type") == "Table":
+            return None, self._fields["name"]
+        found = _NO_SCHEMA.match(self.message)
+        return (found["schema"], found["name"]) if found else None
+
+    def error(self, text: str, *, columns: Iterable[str] = (), hint: str = "") -> FlowlogError:
+        """`text` is the statement. `hint` is for errors that have none of their own."""
+        lines = self.message.partition("Candidate functions:")[0].strip().splitlines()
+        first, *more = [line.strip() for line in lines] or [""]
+        if self.kind == "Permission":
+            return refusal("files and addresses cannot be read here")
+        if self.kind == "Out of Memory":
+            return FlowlogError(
+                f"the query needs more memory than it may use: {first}",
+                code="SQL_LIMIT",
+                hint="select fewer rows, or run flowlog sql with a higher --memory",
+            )
+        if self._fields.get("error_subtype") == "COLUMN_NOT_FOUND":
+            name = self._fields.get("name", "")
+            known = [*columns, *self._fields.get("candidates", "").split(",")]
+            close = get_close_matches(name, known, n=1)
+            first, more = f"there is no column {name!r}", []
+            hint = (
+                f"did you mean {as_typed(close[0])}?"
+                if close
+                else "; ".join(filter(None, ["text has 'single quotes'", hint]))
+            )
+        elif more and more[0].startswith("Did you mean"):
+            hint, more = "d" + more[0][1:], []
+        message = shortened(" ".join([first.rstrip("!"), *more]), 500)
+        return FlowlogError(message + self._place(text), code="SQL_ERROR", hint=hint)
+
+    def _place(self, text: str) -> str:
+        position, data = str(self._fields.get("position", "")), text.encode()
+        if not position.isdigit() or int(position) >= len(data):
+            return ""
+        before, after = data[: int(position)], data[int(position) :][:_EXCERPT_BYTES]
+        line = before.count(b"\n") + 1
+        return f" (line {line}, at: {' '.join(after.decode(errors='ignore').split())})"
+
+
+def quoting_hint(text: str) -> str:
+    """For a statement that has a name such as page-views without quotes."""
+    found = re.search(r"(?i)\b(?:from|join|describe|summarize)\s+(\w+(?:-|\.\w+\.)[\w.-]+)", text)
+    return f'a topic with - or . in its name needs double quotes: "{found[1]}"' if found else ""

@@ -1,0 +1,301 @@
+"""`Session` holds DuckDB's connection; a `Query` is one statement with its sources."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal, TypeVar
+
+import duckdb
+
+from flowlog.client.cluster import Cluster
+from flowlog.errors import FlowlogError
+from flowlog.frames.source import ColumnsChangedError, Watch
+from flowlog.registry.display import open_decoder
+
+from . import lockdown
+from .catalog import Catalog, Decoding, quoted
+from .needs import Needs
+from .problems import Problem, quoting_hint
+from .views import UNREAD, Views
+
+T = TypeVar("T")
+Cells = Literal["text", "json", "typed"]
+"""What a result holds: each value as text or as JSON, or in a type that Parquet has."""
+
+MEMORY_BYTES: Final = 1 << 30
+HELD_BYTES: Final = 32 << 20
+"""So much of a result is held back. Until then, a statement can start again with wider columns."""
+SMALL_RECORDS: Final = 200_000
+"""If a column is missing from the samples, topics of this size are searched for it."""
+_BATCH_ROWS: Final = 2048
+_SHOW_TABLES: Final = re.compile(r"(?i)(\s|--.*\n)*show\s+(all\s+)?tables[\s;]*(--.*\s*)?")
+_NOT_IN_PARQUET: Final = re.compile(r"\b(INTERVAL|VARIANT|UNION|BIT|BIGNUM|TIME WITH TIME ZONE)\b")
+
+
+@dataclass(slots=True)
+class Result:
+    """The rows of a statement. It has no columns if the statement gives none."""
+
+    names: list[str] = field(default_factory=list)
+    types: list[str] = field(default_factory=list)
+    """As DuckDB names them."""
+    schema: Any = None
+    """Of the batches."""
+    held: deque[Any] = field(default_factory=deque)
+    rest: Iterator[Any] | None = None
+    """None if all batches are held."""
+
+    def batches(self) -> Iterator[Any]:
+        """Each once. Raises `FlowlogError`."""
+        while self.held:
+            yield self.held.popleft()
+        yield from self.rest or ()
+
+
+class Session:
+    """Runs one statement at a time. Views, macros and settings last until `stack` is closed."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        stack: ExitStack,
+        decoding: Decoding,
+        *,
+        memory_bytes: int = MEMORY_BYTES,
+        is_locked: bool = False,
+    ) -> None:
+        """Beyond `memory_bytes`, DuckDB uses temporary files; if it `is_locked`, it fails."""
+        self.cluster = cluster
+        self._decoding, self._is_locked = decoding, is_locked
+        self._schemas = open_decoder(cluster, stack, decoding.registry)
+        self._stopping = threading.Event()
+        config = {
+            "memory_limit": f"{memory_bytes}B",
+            "errors_as_json": True,
+            "autoinstall_known_extensions": False,
+        }
+        if not is_locked:
+            folder = tempfile.TemporaryDirectory(prefix="flowlog-sql-")
+            config["temp_directory"] = stack.enter_context(folder)
+        self.connection = stack.enter_context(duckdb.connect(config=config))
+        self.connection.execute(
+            "set TimeZone = 'UTC'; set python_enable_replacements = false;"
+            " set enable_progress_bar = false"
+        )
+        if is_locked:
+            self.connection.execute(lockdown.SETTINGS)
+        self._thread = stack.enter_context(ThreadPoolExecutor(1, "flowlog-sql"))
+
+    def split(self, text: str) -> list[str]:
+        """The statements in a text. Raises SQL_ERROR."""
+        try:
+            text.encode()
+            statements = self.connection.extract_statements(text)
+        except UnicodeEncodeError:
+            raise FlowlogError("the query is not UTF-8", code="SQL_ERROR") from None
+        except duckdb.Error as error:
+            raise Problem(error).error(text, hint=quoting_hint(text)) from None
+        if "\0" in text:
+            raise FlowlogError("the query has a NUL character", code="SQL_ERROR")
+        if any(one.type == duckdb.StatementType.TRANSACTION for one in statements):
+            raise FlowlogError("each statement is a transaction of its own", code="SQL_ERROR")
+        return [one.query for one in statements]
+
+    @contextmanager
+    def query(self, text: str) -> Iterator[Query]:
+        """`text` is one statement. Raises SQL_REFUSED."""
+        if self._is_locked:
+            lockdown.check_query(self.connection, text)
+        with ExitStack() as stack:
+            watch = Watch(self._check)
+            catalog = Catalog(self.cluster, self._decoding, self._schemas, stack, watch)
+            yield Query(self, text, catalog, watch)
+
+    def _check(self) -> None:
+        if self._stopping.is_set():
+            raise FlowlogError("the statement has ended")
+
+    def call(self, work: Callable[[], T]) -> T:
+        """Let DuckDB work in another thread, so that Ctrl-C is noticed at once and stops it."""
+        future = self._thread.submit(work)
+        try:
+            while not wait([future], 0.1).done:  # A signal that another thread gets wakes nobody.
+                pass
+        except BaseException:
+            self._stopping.set()
+            while not future.done():
+                self.connection.interrupt()
+                wait([future], 0.02)
+            raise
+        return future.result()
+
+    @contextmanager
+    def transaction(self, views: Views) -> Iterator[None]:
+        """At its end the scans are closed, and what is not committed is rolled back."""
+        self.connection.begin()
+        try:
+            yield
+        finally:
+            self._stopping.set()
+            views.close()
+            with suppress(duckdb.TransactionException):
+                self.connection.rollback()
+            self._stopping.clear()
+
+
+class Query:
+    """A statement, which may be run several times. Its topics end where they did at first."""
+
+    def __init__(self, session: Session, text: str, catalog: Catalog, watch: Watch) -> None:
+        self.catalog, self.watch = catalog, watch
+        self.needs = Needs()
+        """Of the last run."""
+        self._session, self._connection = session, session.connection
+        self.text = _listing(catalog) if _SHOW_TABLES.fullmatch(text) else text
+        self._type = self._connection.extract_statements(self.text)[0].type
+        self._plans = True
+        self._is_sampled = True
+        catalog.open_dotted(text)
+
+    @property
+    def is_select(self) -> bool:
+        return bool(self._type == duckdb.StatementType.SELECT)
+
+    @contextmanager
+    def run(self, cells: Cells, *, rows_max: int | None = None) -> Iterator[Result]:
+        """The result, which can be read within the block.
+
+        Raises:
+            FlowlogError: SQL_ERROR, SQL_LIMIT, INVALID_RECORD, or the cluster's error.
+        """
+        while True:
+            views = Views(self._connection, self.catalog.sources)
+            with self._session.transaction(views):
+                try:
+                    result = self._start(views, cells, rows_max)
+                except (duckdb.Error, OSError) as error:
+                    failure = views.failure or error
+                else:
+                    yield result
+                    if not self.is_select:
+                        views.drop()
+                        self._connection.commit()
+                    return
+            self._recover(failure)
+
+    def _start(self, views: Views, cells: Cells, rows_max: int | None) -> Result:
+        self.needs = views.create(self.text, plans=self._plans)
+        self.watch.read_count = self.watch.total_count = 0
+        relation = self._session.call(self._relation)
+        if relation is None:
+            return Result()
+        if not self.is_select and relation.columns in (["Count"], ["Success"]):
+            self._session.call(relation.fetchall)
+            return Result()
+        if self._type == duckdb.StatementType.EXPLAIN:
+            relation = relation.project("unnest(string_split(trim(#2, chr(10)), chr(10))) as plan")
+        names, types = relation.columns, list(map(str, relation.types))
+        if rows_max is not None:
+            relation = relation.limit(rows_max)
+        relation = relation.project(_conversions(names, types, cells))
+        reader = self._session.call(lambda: relation.to_arrow_reader(_BATCH_ROWS))
+        result, size_bytes = Result(names, types, reader.schema), 0
+        while (batch := self._next(reader)) is not None:
+            result.held.append(batch)
+            if (size_bytes := size_bytes + batch.nbytes) > HELD_BYTES:
+                result.rest = self._rest(reader, views)
+                break
+        return result
+
+    def _relation(self) -> Any:
+        try:
+            return self._connection.sql(self.text)
+        except (duckdb.BinderException, duckdb.CatalogException):
+            if self.is_select:
+                self._connection.execute(self.text)  # It fails too, and its error has the details.
+            raise
+
+    def _next(self, reader: Any) -> Any:
+        return self._session.call(lambda: next(reader, None))
+
+    def _rest(self, reader: Any, views: Views) -> Iterator[Any]:
+        try:
+            while (batch := self._next(reader)) is not None:
+                yield batch
+        except (duckdb.Error, OSError) as error:
+            raise self._explained(views.failure or error) from None
+
+    def _recover(self, failure: BaseException) -> None:
+        """Remove its cause for the next attempt, or raise."""
+        if isinstance(failure, ColumnsChangedError):
+            self.watch.read_count = self.watch.total_count = 0
+            return failure.learn()
+        if isinstance(failure, duckdb.Error | OSError):
+            problem = Problem(failure)
+            if missing := problem.missing_table():
+                return self.catalog.open(*missing, self.text)
+            if UNREAD in problem.message and self._plans:
+                self._plans = False
+                return None
+            if problem.kind == "Binder" and self._is_sampled and self._is_small():
+                self._is_sampled = False
+                for topic in self.catalog.topics:
+                    topic.learn_all()
+                return None
+        raise self._explained(failure) from None
+
+    def _is_small(self) -> bool:
+        ranges = [one for topic in self.catalog.topics for one in topic.ranges.values()]
+        return sum(one.record_count for one in ranges) <= SMALL_RECORDS
+
+    def _explained(self, failure: BaseException) -> BaseException:
+        if isinstance(failure, FlowlogError):
+            failure.hint = failure.hint or _HINTS.get(failure.code, "")
+        if not isinstance(failure, duckdb.Error | OSError):
+            return failure
+        problem, hint = Problem(failure), quoting_hint(self.text)
+        topics = self.catalog.topics
+        if problem.kind == "Binder" and not hint:
+            if empty := [one.name for one in topics if one.is_blank]:
+                hint = f"{empty[0]} has no values to take columns from"
+            elif self._is_sampled and not all(one.options.samples_all for one in topics):
+                hint = "the columns are those of a sample; flowlog sql --sample all finds all"
+            elif self.catalog.sources:
+                hint = "DESCRIBE lists the columns of a topic or table"
+        columns = [name for one in self.catalog.sources.values() for name in one.schema.names]
+        return problem.error(self.text, columns=columns, hint=hint)
+
+
+_HINTS: Final = {
+    "INVALID_RECORD": "flowlog sql --on-error null goes on; --value-format text shows the value",
+    "COLUMNS_CHANGED": "the result is incomplete; run it with --sample all",
+}
+
+
+def _conversions(names: list[str], types: list[str], cells: Cells) -> str:
+    parts = []
+    for number, (name, kind) in enumerate(zip(names, types, strict=True), 1):
+        value = f"#{number}"
+        if cells == "json":
+            value = f"coalesce(to_json({value})::varchar, 'null')"
+        elif cells == "text" or _NOT_IN_PARQUET.search(re.sub(r"""".*?"|'.*?'""", "", kind)):
+            value += "::varchar"
+        parts.append(f"{value} as {quoted(name)}")
+    return ", ".join(parts)
+
+
+def _listing(catalog: Catalog) -> str:
+    """What stands for SHOW TABLES."""
+    rows = ", ".join(
+        "('{}', '{}')".format(name.replace("'", "''"), kind)
+        for name, kind in catalog.names().items()
+    )
+    own = "select table_name as name, 'local' as kind from information_schema.tables"
+    return f"{own} union all values {rows}" if rows else own

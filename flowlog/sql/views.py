@@ -1,0 +1,126 @@
+"""Puts sources into DuckDB for one attempt at a statement, and takes them out again."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+
+from flowlog.frames.layout import is_json
+from flowlog.frames.source import EVERYTHING, Batches, Source
+from flowlog.frames.topics import TopicSource
+
+from .catalog import MAIN, Place, quoted
+from .needs import Needs, find_needs, selection_of
+
+UNREAD: Final = "flowlog has not read this column"
+"""The error if DuckDB uses a column that its plan did not, so that no wrong value can stand in."""
+
+
+class Views:
+    """A view for each source, which reads only what the statement needs."""
+
+    def __init__(self, connection: Any, sources: Mapping[Place, Source]) -> None:
+        self.failure: BaseException | None = None
+        """The first error of a scan. DuckDB passes on only its text."""
+        self._connection, self._sources = connection, dict(sources)
+        self._scans: list[tuple[Batches, threading.Lock]] = []
+        self._is_closed = False
+
+    def create(self, text: str, *, plans: bool) -> Needs:
+        """Call it in a transaction. Without `plans`, the views read everything."""
+        types = {place: self._create_empty(place) for place in self._sources}
+        needs = find_needs(self._connection, text) if plans and self._sources else Needs()
+        for number, place in enumerate(self._sources):
+            self._connection.execute(f"drop table {quoted(*place)}")
+            self._create_view(place, f"_flowlog_{number}", types[place], needs)
+        return needs
+
+    def _create_empty(self, place: Place) -> list[Any]:
+        schema = self._sources[place].schema
+        self._connection.register("_flowlog", _Stream(schema, lambda: iter(())))
+        rows = f"select {', '.join(map(_column, schema))} from _flowlog"
+        self._connection.execute(
+            f"create schema if not exists {quoted(place[0])};"
+            f" create table {quoted(*place)} as {rows} limit 0"
+        )
+        self._connection.unregister("_flowlog")
+        return list(self._connection.sql(f"from {quoted(*place)}").types)
+
+    def _create_view(self, place: Place, stream: str, types: list[Any], needs: Needs) -> None:
+        source = self._sources[place]
+        schema, selection = source.schema, EVERYTHING
+        names = schema.names
+        if scans := needs.scans.get((place[0].lower(), place[1].lower())):
+            used = {name for one in scans for name in one.columns}
+            names = [name for name in names if name in used] or ["_partition"]
+            if isinstance(source, TopicSource):
+                selection = selection_of(scans, source.ranges)
+        is_open = needs.has_star or len(names) == len(schema)
+        scan = partial(source.scan, names, selection, finds_new_fields=is_open)
+        read = pa.schema(map(schema.field, names))
+        self._connection.register(stream, _Stream(read, partial(self._start, scan)))
+        columns = [
+            _column(one) if one.name in names else f"error('{UNREAD}')::{kind} {quoted(one.name)}"
+            for one, kind in zip(schema, types, strict=True)
+        ]
+        self._connection.execute(
+            f"create view {quoted(*place)} as select {', '.join(columns)} from {stream}"
+        )
+
+    def _start(self, scan: Callable[[], Batches]) -> Any:
+        batches, lock = scan(), threading.Lock()
+        self._scans.append((batches, lock))
+
+        def next_batch() -> Any:
+            with lock:
+                if self._is_closed:
+                    raise EOFError("the statement has ended")
+                try:
+                    return next(batches, None)
+                except BaseException as error:
+                    self.failure = self.failure or error
+                    raise
+
+        return _until_none(next_batch)
+
+    def close(self) -> None:
+        """End the scans, which DuckDB leaves unfinished after a LIMIT or an error."""
+        self._is_closed = True
+        for batches, lock in self._scans:
+            with lock:
+                batches.close()
+
+    def drop(self) -> None:
+        """Before a commit."""
+        for number, place in enumerate(self._sources):
+            self._connection.execute(f"drop view if exists {quoted(*place)}")
+            self._connection.unregister(f"_flowlog_{number}")
+        for app in {app for app, _ in self._sources} - {MAIN}:
+            self._connection.execute(f"drop schema {quoted(app)}")
+
+
+def _until_none(take: Callable[[], Any]) -> Any:
+    while (batch := take()) is not None:
+        yield batch
+
+
+def _column(field: Any) -> str:
+    name = quoted(field.name)
+    return f"{name}::JSON {name}" if is_json(field) else name
+
+
+class _Stream:
+    """Arrow's stream protocol. DuckDB opens a stream for each use of a table."""
+
+    def __init__(self, schema: Any, start: Callable[[], Any]) -> None:
+        self._schema, self._start = schema, start
+
+    def __arrow_c_schema__(self) -> Any:
+        return self._schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: Any = None) -> Any:
+        return pa.RecordBatchReader.from_batches(self._schema, self._start()).__arrow_c_stream__()
