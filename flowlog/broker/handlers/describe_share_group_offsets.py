@@ -7,15 +7,18 @@ Source: DescribeShareGroupOffsetsRequest.json in apache/kafka; KIP-932, KIP-1226
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
 from typing import Any, Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.answers import message_for
-from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.context import RequestContext, Services
 from flowlog.broker.handlers.common.share import share_enabled
+from flowlog.broker.peers import Peer, PeerError
 from flowlog.broker.share_partitions.persister import (
     UNINITIALIZED_START_OFFSET,
     UNKNOWN_COMPLETE_COUNT,
@@ -28,7 +31,10 @@ from flowlog.wire import messages
 API_KEY: Final = 90
 VERSIONS: Final = (0, 1)
 NO_LAG: Final = -1
+LIST_OFFSETS, LIST_VERSION, LATEST, AS_CONSUMER = 2, 7, -1, -1
+TIMEOUT_S: Final = 3.0
 
+Ends = dict[tuple[str, int], int]
 Summaries = Mapping[SharePartitionKey, ShareStateSummary | KafkaError]
 
 
@@ -57,7 +63,8 @@ async def _group(group: Any, context: RequestContext) -> Any:
         for partition in partitions
     ]
     summaries = await services.groups.share.summaries(keys)
-    rows = [_topic(group.group_id, t, requested[t], summaries, context) for t in requested]
+    ends = await _end_offsets(requested, services)
+    rows = [_topic(group.group_id, t, requested[t], summaries, ends, context) for t in requested]
     return m.DescribeShareGroupOffsetsResponseGroup(
         group_id=group.group_id, topics=(*rows, *unknown)
     )
@@ -105,48 +112,83 @@ def _topic(
     topic_id: UUID,
     partitions: Iterable[int],
     summaries: Summaries,
+    ends: Ends,
     context: RequestContext,
 ) -> Any:
-    m = messages.describe_share_group_offsets
     name = context.services.metadata.topic_name(topic_id) or ""
-    return m.DescribeShareGroupOffsetsResponseTopic(
-        topic_name=name,
-        topic_id=topic_id,
-        partitions=tuple(
-            _partition(
-                name,
-                partition,
-                summaries[SharePartitionKey(group_id, topic_id, partition)],
-                context,
-            )
-            for partition in partitions
-        ),
+    rows = (
+        _partition(
+            index,
+            summaries[SharePartitionKey(group_id, topic_id, index)],
+            ends.get((name, index)),
+        )
+        for index in partitions
+    )
+    return messages.describe_share_group_offsets.DescribeShareGroupOffsetsResponseTopic(
+        topic_name=name, topic_id=topic_id, partitions=tuple(rows)
     )
 
 
-def _partition(
-    topic: str, partition: int, summary: ShareStateSummary | KafkaError, context: RequestContext
-) -> Any:
+def _partition(index: int, summary: ShareStateSummary | KafkaError, end_offset: int | None) -> Any:
     if isinstance(summary, KafkaError):
-        return _failed(partition, summary.error_code)
-    try:
-        lag = _lag(topic, partition, summary, context)
-    except KafkaError as error:
-        return _failed(partition, error.error_code)
+        return _failed(index, summary.error_code)
+    lag = NO_LAG
+    if (
+        end_offset is not None
+        and summary.start_offset != UNINITIALIZED_START_OFFSET
+        and summary.delivery_complete_count != UNKNOWN_COMPLETE_COUNT
+    ):
+        lag = end_offset - summary.start_offset - summary.delivery_complete_count
     return messages.describe_share_group_offsets.DescribeShareGroupOffsetsResponsePartition(
-        partition_index=partition,
+        partition_index=index,
         start_offset=summary.start_offset,
         leader_epoch=summary.leader_epoch,
         lag=lag,
     )
 
 
-def _lag(topic: str, partition: int, summary: ShareStateSummary, context: RequestContext) -> int:
-    """Raises `KafkaError` while the partition is not here."""
-    if (
-        summary.start_offset == UNINITIALIZED_START_OFFSET
-        or summary.delivery_complete_count == UNKNOWN_COMPLETE_COUNT
-    ):
-        return NO_LAG
-    end_offset = context.services.partitions.find(topic, partition).high_watermark
-    return end_offset - summary.start_offset - summary.delivery_complete_count
+async def _end_offsets(requested: Mapping[UUID, Iterable[int]], services: Services) -> Ends:
+    """The high watermarks, from the leaders that respond."""
+    ends: Ends = {}
+    elsewhere: dict[int, dict[str, list[int]]] = {}
+    for topic_id, indexes in requested.items():
+        topic = services.metadata.topics_by_id.get(topic_id)
+        for index in indexes:
+            if topic is None or not 0 <= index < len(topic.partitions):
+                continue
+            if (leader := topic.partitions[index].leader) != services.node_id:
+                elsewhere.setdefault(leader, {}).setdefault(topic.name, []).append(index)
+                continue
+            with suppress(KafkaError):
+                ends[topic.name, index] = services.partitions.find(topic.name, index).high_watermark
+    for found in await asyncio.gather(*(_ask(*one, services) for one in elsewhere.items())):
+        ends |= found
+    return ends
+
+
+async def _ask(leader: int, topics: Mapping[str, Iterable[int]], services: Services) -> Ends:
+    cluster = services.cluster
+    if cluster is None or (address := cluster.address_of(leader)) is None:
+        return {}
+    m = messages.list_offsets.request
+    rows = (
+        m.ListOffsetsTopic(
+            name=name,
+            partitions=tuple(
+                m.ListOffsetsPartition(partition_index=index, timestamp=LATEST) for index in indexes
+            ),
+        )
+        for name, indexes in topics.items()
+    )
+    request = m.ListOffsetsRequest(replica_id=AS_CONSUMER, topics=tuple(rows))
+    with closing(Peer(address, f"broker-{services.node_id}-share-lag", cluster.dialer)) as peer:
+        try:
+            response = await peer.call(LIST_OFFSETS, LIST_VERSION, request, timeout_s=TIMEOUT_S)
+        except PeerError:
+            return {}
+    return {
+        (topic.name, row.partition_index): row.offset
+        for topic in response.topics
+        for row in topic.partitions
+        if not row.error_code
+    }
