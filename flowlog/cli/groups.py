@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
+
+from flowlog.clock import SystemClock
+from flowlog.errors import ConfigError, FlowlogError
 
 from . import options
 from .commands import Group, confirm
@@ -13,7 +18,9 @@ from .deleting import offsets_of, position_in_words
 from .output import Column, emit, emit_document, table_section
 
 if TYPE_CHECKING:
+    from flowlog.client.cluster import Cluster
     from flowlog.client.group_offsets import PartitionLag
+    from flowlog.client.groups import GroupDetail
 
 LIST_COLUMNS = (Column("group"), Column("state"), Column("type"))
 MEMBER_COLUMNS = (
@@ -44,7 +51,7 @@ RESET_COLUMNS = (
 
 @click.group("groups", cls=Group)
 def command() -> None:
-    """Inspect consumer groups and their lag, and reset offsets."""
+    """Inspect consumer and share groups and their lag, and reset offsets."""
 
 
 @command.command("list")
@@ -54,11 +61,18 @@ def list_command() -> None:
     Fails while a coordinator's partition is offline, as the list would be incomplete.
     """
     from flowlog.client.groups import list_groups
+    from flowlog.client.share_groups import list_share_groups
 
     chosen = options.current()
+    cluster = chosen.cluster()
+    groups = {group.group_id: group for group in list_groups(cluster)}
+    try:
+        groups |= {group.group_id: group for group in list_share_groups(cluster)}
+    except ConfigError as error:
+        chosen.note(f"warning: share groups are not listed: {error}")
     rows = [
         {"group": group.group_id, "state": group.state, "type": group.type}
-        for group in list_groups(chosen.cluster())
+        for _, group in sorted(groups.items())
     ]
     emit(chosen, LIST_COLUMNS, rows)
 
@@ -67,14 +81,12 @@ def list_command() -> None:
 @click.argument("group")
 def describe_command(group: str) -> None:
     """Show a group's state, members and lag."""
-    from flowlog.client.groups import describe_group
-
     chosen = options.current()
     cluster = chosen.cluster()
-    detail = describe_group(cluster, group)
+    detail = _describe(cluster, group)
     members = [_member_row(member) for member in detail.members]
-    lag = _lag_rows(cluster, group)
-    total = sum(row["lag"] for row in lag)
+    lag = _lag_rows(cluster, detail)
+    total = sum(row["lag"] or 0 for row in lag)
     document = {
         "group": group,
         "state": detail.state,
@@ -105,10 +117,8 @@ def describe_command(group: str) -> None:
 @click.argument("group")
 def members_command(group: str) -> None:
     """Show the members and their assigned partitions."""
-    from flowlog.client.groups import describe_group
-
     chosen = options.current()
-    detail = describe_group(chosen.cluster(), group)
+    detail = _describe(chosen.cluster(), group)
     emit(chosen, MEMBER_COLUMNS, [_member_row(member) for member in detail.members])
 
 
@@ -120,7 +130,7 @@ def lag_command(group: str, watch: bool) -> None:
     chosen = options.current()
     cluster = chosen.cluster()
     while True:
-        emit(chosen, LAG_COLUMNS, _lag_rows(cluster, group))
+        emit(chosen, LAG_COLUMNS, _lag_rows(cluster, _describe(cluster, group)))
         if not watch:
             return
         click.echo()
@@ -153,15 +163,21 @@ def reset_command(
     """Move a group's offsets; shows the plan unless --execute is given.
 
     The group of a stream app is refused without --force: see `flowlog app reset`.
+    Share groups are refused.
     """
     from flowlog.client.positions import parse_position
-    from flowlog.clock import SystemClock
     from flowlog.streams.runtime.admin import group_reset
 
     chosen = options.current()
     cluster = chosen.cluster()
     now_ms = SystemClock().now_ms()
     target = parse_position(position, now_ms=now_ms)
+    if _share_group(cluster, group):
+        raise FlowlogError(
+            f"{group} is a share group, whose offsets this command cannot move",
+            code="SHARE_GROUP",
+            hint="use Apache Kafka's kafka-share-groups.sh --reset-offsets",
+        )
     plan = group_reset.plan_group_reset(cluster, group, target, topics)
     place = position_in_words(target, now_ms=now_ms, shift_from="its committed offsets")
     summary = f"moving {group} to {place} {group_reset.effect_of(cluster, plan)}"
@@ -189,17 +205,38 @@ def reset_command(
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def delete_command(groups: tuple[str, ...], yes: bool) -> None:
     """Delete groups and their offsets; asks you to confirm each name."""
-    from flowlog.client.groups import delete_group, describe_group
+    from flowlog.client.groups import delete_group
 
     chosen = options.current()
     cluster = chosen.cluster()
     for group in groups:
-        describe_group(cluster, group)
-        offsets = offsets_of(cluster, group)
+        is_share = _describe(cluster, group).type == "share"
+        offsets = "its record of what was delivered" if is_share else offsets_of(cluster, group)
         if not yes:
             confirm(group, f"deleting group {group} deletes {offsets}")
         delete_group(cluster, group)
         chosen.note(f"deleted group {group} and {offsets}")
+
+
+def _describe(cluster: Cluster, group: str) -> GroupDetail:
+    """A group of any type. Raises ClientError."""
+    from flowlog.client.errors import ClientError
+    from flowlog.client.groups import describe_group
+
+    try:
+        return describe_group(cluster, group)
+    except ClientError as error:
+        if error.code == "GROUP_NOT_FOUND" and (detail := _share_group(cluster, group)):
+            return detail
+        raise
+
+
+def _share_group(cluster: Cluster, group: str) -> GroupDetail | None:
+    from flowlog.client.share_groups import describe_share_group
+
+    with suppress(ConfigError):  # Only librdkafka supports this login.
+        return describe_share_group(cluster, group)
+    return None
 
 
 def _member_row(member: Any) -> dict[str, Any]:
@@ -212,16 +249,46 @@ def _member_row(member: Any) -> dict[str, Any]:
     }
 
 
-def _lag_rows(cluster: Any, group: str) -> list[dict[str, Any]]:
-    from flowlog.client.group_offsets import deleted_notes, group_lag, lag_notes
-    from flowlog.clock import SystemClock
+def _lag_rows(cluster: Cluster, group: GroupDetail) -> list[dict[str, Any]]:
+    from flowlog.client.group_offsets import group_lag
 
-    lags = group_lag(cluster, group, now_ms=SystemClock().now_ms())
+    if group.type == "share":
+        return _share_lag_rows(cluster, group)
+    lags = group_lag(cluster, group.group_id, now_ms=SystemClock().now_ms())
+    _note_lags(lags)
+    return [_lag_row(lag) for lag in lags]
+
+
+def _share_lag_rows(cluster: Cluster, group: GroupDetail) -> list[dict[str, Any]]:
+    """The start offset stands for the committed one. Without one, a group setting decides the lag."""
+    from flowlog.client.group_offsets import partition_lags
+    from flowlog.client.share_groups import share_offsets
+
+    offsets = share_offsets(cluster, group.group_id)
+    starts = {partition: one.start_offset for partition, one in offsets.items()}
+    owners = {
+        partition: ",".join(one.member_id for one in group.members if partition in one.partitions)
+        for partition in offsets
+    }
+    lags = [
+        offsets[lag.partition].correct(lag)
+        for lag in partition_lags(cluster, starts, owners, now_ms=SystemClock().now_ms())
+    ]
+    begun = [lag for lag in lags if lag.committed_offset is not None]
+    _note_lags(begun)
+    if any(lag.lag and offsets[lag.partition].lag is None for lag in begun):
+        options.current().note("the lag may include acknowledged records: the broker does not say")
+    unknown = dict.fromkeys(("lag", "lag_seconds", "deleted_unread"))
+    return [_lag_row(lag) | (unknown if lag.committed_offset is None else {}) for lag in lags]
+
+
+def _note_lags(lags: Collection[PartitionLag]) -> None:
+    from flowlog.client.group_offsets import deleted_notes, lag_notes
+
     for note in deleted_notes((lag.partition.topic, lag.deleted) for lag in lags):
         options.current().note(f"warning: {note}")
     for note in lag_notes(lags):
         options.current().note(note)
-    return [_lag_row(lag) for lag in lags]
 
 
 def _lag_row(lag: PartitionLag) -> dict[str, Any]:

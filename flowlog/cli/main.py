@@ -60,7 +60,10 @@ COMMANDS: Final = {
         "Write a topic or a table to a CSV, JSON Lines or Parquet file.",
     ),
     "sql": ("flowlog.cli.sql.command", "Query topics and the tables of apps with SQL."),
-    "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
+    "groups": (
+        "flowlog.cli.groups",
+        "Inspect consumer and share groups and their lag, and reset offsets.",
+    ),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
     "users": ("flowlog.cli.users", "List, add and remove SCRAM users, and change their passwords."),
     "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs; grant an app what it needs."),

@@ -1,18 +1,24 @@
 """Lag through the client: from a flowlog broker, and from brokers that do not know its question."""
 
+import json
 import time
+from contextlib import closing
 from uuid import uuid4
 
 import pytest
 from confluent_kafka import Producer
 
+from flowlog.cli.main import main
 from flowlog.client.group_offsets import group_lag, lag_notes
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition, last_stable_offsets
 from flowlog.client.topics import NewTopic, create_topic, delete_records
 from flowlog.client.unread import unread_records
 from flowlog.ports import free_ports
+from flowlog.testing.cluster_process import ClusterProcess
 from flowlog.wire import unread
+from tests.e2e.clients.sharing import ConfluentShareMember, Verdict
+from tests.e2e.group_config import set_group_config
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.scraping import cluster_of
 from tests.e2e.waiting import wait_until
@@ -33,6 +39,9 @@ def kafka(tmp_path_factory):
         "transaction.state.log.num.partitions": "1",
         "transaction.state.log.replication.factor": "1",
         "transaction.state.log.min.isr": "1",
+        "share.coordinator.state.topic.num.partitions": "1",
+        "share.coordinator.state.topic.replication.factor": "1",
+        "share.coordinator.state.topic.min.isr": "1",
     }
     node = KafkaNode(tmp_path_factory.mktemp("kafka"), properties, fetched_distribution())
     node.port = port
@@ -94,3 +103,80 @@ def test_lag_is_the_wait_of_the_oldest_committed_record(request, monkeypatch, ki
     delete_records(cluster, {one: 10})
     found = unread_records(cluster, [(one, 1), (one, 9)], now_ms=now_ms)
     assert (found[one, 1].count, found[one, 1].deleted, found[one, 9].deleted) == (0, 9, 0)
+
+
+@pytest.fixture
+def two_brokers(tmp_path):
+    names = ("default", "offsets.topic", "share.coordinator.state.topic")
+    settings = {f"{name}.replication.factor": "1" for name in names}
+    with ClusterProcess(tmp_path, settings, count=2) as cluster:
+        yield cluster.brokers[1]
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param("flowlog_broker"),
+        pytest.param("two_brokers", marks=pytest.mark.slow),  # One lacks a partition.
+        pytest.param("kafka", marks=pytest.mark.kafka),
+    ],
+)
+def test_the_groups_command_shows_a_share_group(request, capsys, kind):
+    broker, name = request.getfixturevalue(kind), f"jobs-{uuid4().hex[:8]}"
+
+    def groups(*arguments, fails=False):
+        code = main(["groups", *arguments, "-b", broker.bootstrap, "-ojson", "--timeout", "60"])
+        out, err = capsys.readouterr()
+        assert bool(code) == fails, err
+        assert "may include acknowledged" not in err
+        return err if fails else json.loads(out or "null")
+
+    def progress(column):
+        return [row[column] for row in groups("lag", name)]
+
+    create_topic(cluster_of(broker), NewTopic(name, 2, 1, {}))
+    producer = Producer(
+        {"bootstrap.servers": broker.bootstrap, "enable.idempotence": True, "log_level": 0}
+    )
+
+    def send(partition, count):
+        for _ in range(count):
+            producer.produce(name, b"job", partition=partition)
+        assert not producer.flush(60)
+
+    set_group_config(broker.bootstrap, name, share_auto_offset_reset="earliest")
+    with closing(ConfluentShareMember(broker.bootstrap, name, [name], "explicit")) as member:
+        seen = set()
+
+        def take():
+            """Accept all but offset 2."""
+            for record in member.poll(0.2):
+                seen.add((record.partition, record.offset))
+                member.acknowledge(
+                    record, Verdict.RELEASE if record.offset == 2 else Verdict.ACCEPT
+                )
+            member.commit()
+            return len(seen)
+
+        send(0, 1)
+        wait_until(lambda: take() == 1, what="the first partition")
+        send(1, 1)
+        wait_until(lambda: take() == 2, what="the second partition")
+        send(1, 4)
+        wait_until(lambda: take() == 6, what="the records")
+        assert {"group": name, "state": "stable", "type": "share"} in groups("list")
+        described = groups("describe", name)
+        [one] = groups("members", name)
+        assert (described["type"], described["members"]) == ("share", [one])
+        assert len(one["partitions"]) == 2
+        assert {row["member_id"] for row in described["partitions"]} == {one["member_id"]}
+        assert "GROUP_NOT_EMPTY" in groups("delete", name, "--yes", fails=True)
+    wait_until(lambda: groups("describe", name)["state"] == "empty", what="the member's leave")
+    send(0, 3)
+    wait_until(lambda: progress("lag") == [3, 1], what="the stored progress")
+    assert progress("end_offset") == [4, 5]
+    first, second = progress("committed_offset")
+    assert (first, second) == (1, 2) or (kind == "kafka" and first <= 1 and second <= 2)
+    assert "SHARE_GROUP" in groups("reset", name, "--to", "0", "-t", name, "--execute", fails=True)
+    groups("delete", name, "--yes")
+    assert "GROUP_NOT_FOUND" in groups("describe", name, fails=True)
