@@ -80,7 +80,7 @@ def row_of(manifest: Manifest) -> dict[str, Any]:
 @contextmanager
 def opened(place: str) -> Iterator[Target]:
     """The target. Meanwhile SIGTERM acts as Ctrl-C does, so that its lock is given up."""
-    from flowlog.backup.store import open_store
+    from flowlog.backup.places import open_store
     from flowlog.backup.target import Target
 
     is_main = threading.current_thread() is threading.main_thread()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
-from flowlog.backup.store import open_store
+from flowlog.backup.places import open_store
 from flowlog.backup.taking import take_backup
 from flowlog.backup.target import Target
 from flowlog.broker.embedded import Broker
