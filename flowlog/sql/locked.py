@@ -90,9 +90,12 @@ def run_locked(
             message, code="SQL_ERROR", hint="the console's log may say why"
         ) from None
     if isinstance(answer, Failure):
-        code = answer.code
-        raise FlowlogError(answer.message, code=code, hint=answer.hint)
+        raise _raised(answer)
     return answer
+
+
+def _raised(error: Failure) -> FlowlogError:
+    return FlowlogError(error.message, code=error.code, hint=error.hint)
 
 
 def _run_process(

@@ -205,7 +205,7 @@ class Query:
         if rows_max is not None:
             relation = relation.limit(rows_max)
         relation = relation.project(_conversions(names, types, cells))
-        reader = self._session.call(lambda: relation.to_arrow_reader(_BATCH_ROWS))
+        reader = self._session.call(lambda: views.read(relation, _BATCH_ROWS))
         result, size_bytes = Result(names, types, reader.schema), 0
         while (batch := self._next(reader)) is not None:
             result.held.append(batch)

@@ -28,6 +28,7 @@ class Views:
         """The first error of a scan. DuckDB passes on only its text."""
         self._connection, self._sources = connection, dict(sources)
         self._scans: list[tuple[Batches, threading.Lock]] = []
+        self._reader: Any = None
         self._is_closed = False
 
     def create(self, text: str, *, plans: bool) -> Needs:
@@ -87,12 +88,19 @@ class Views:
 
         return _until_none(next_batch)
 
+    def read(self, relation: Any, batch_rows: int) -> Any:
+        """Start a query over the views. Its reader ends with them."""
+        self._reader = relation.to_arrow_reader(batch_rows)
+        return self._reader
+
     def close(self) -> None:
-        """End the scans, which DuckDB leaves unfinished after a LIMIT or an error."""
+        """End the query and its scans, which DuckDB leaves unfinished after a LIMIT or an error."""
         self._is_closed = True
         for batches, lock in self._scans:
             with lock:
                 batches.close()
+        if self._reader is not None:
+            self._reader.close()
 
     def drop(self) -> None:
         """Before a commit."""

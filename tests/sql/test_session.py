@@ -1,5 +1,6 @@
 """Statements over topics: names, what is fetched, changing columns, errors and limits."""
 
+import _thread
 import threading
 from dataclasses import replace
 
@@ -8,7 +9,7 @@ import pytest
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
 from flowlog.sql import following, session, views
-from tests.frames.logs import START_MS, cluster_of, write
+from tests.frames.logs import START_MS, cluster_of, wait_until, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking, rows_of
 
@@ -119,6 +120,26 @@ def test_columns_that_change_after_rows_were_delivered_are_an_error(
 def test_a_scan_that_a_limit_ends_leaves_no_thread(ask):
     assert len(ask("from drifting limit 1")) == 1
     assert not [one for one in threading.enumerate() if one.name.startswith("flowlog-frames")]
+
+
+def test_the_session_goes_on_after_a_result_that_was_not_read_to_its_end(ask, monkeypatch):
+    monkeypatch.setattr(session, "HELD_BYTES", 0)
+    with ask.session.query("from drifting, range(1e6::int)") as query, query.run("text") as result:
+        assert result.rest is not None
+    assert ask("select count(*) from clicks") == [(100,)]
+
+
+def test_the_session_goes_on_after_ctrl_c(ask):
+    def interrupt(query):
+        wait_until(lambda: query.watch.read_count)
+        _thread.interrupt_main()
+
+    with ask.session.query("select sum(hash(range, n)) from clicks, range(1e15::bigint)") as query:
+        (thread := threading.Thread(target=interrupt, args=[query])).start()
+        with pytest.raises(KeyboardInterrupt), query.run("text"):
+            pass
+    thread.join()
+    assert ask("select count(*) from clicks") == [(100,)]
 
 
 class EnoughError(Exception):
