@@ -17,9 +17,9 @@ import msgspec
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.extras import require
 from flowlog.logs import shortened
 
+from .loading import load_libraries
 from .locked import Answer, Failure, Limits
 
 CELL_MAX: Final = 10_000  # characters
@@ -27,8 +27,7 @@ CELL_MAX: Final = 10_000  # characters
 
 def answer(settings: ClientSettings, text: str, limits: Limits, registry: str | None) -> Answer:
     """Raises as `run_locked`."""
-    for module in "duckdb", "pyarrow":
-        require(module, extra="duckdb", needed_by="a query")
+    load_libraries("a query")
     from .catalog import Decoding
     from .session import Session
 

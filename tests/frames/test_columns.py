@@ -1,6 +1,7 @@
 """From bytes to columns, in each format. No broker is needed."""
 
 import json
+import random
 from datetime import UTC, date, datetime
 from decimal import Decimal
 
@@ -11,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.errors import FlowlogError
+from flowlog.frames import json_columns, records
 from flowlog.frames.formats import Formats
 from flowlog.frames.layout import is_json
 from flowlog.frames.raw import RAW
@@ -127,6 +129,61 @@ def test_the_fast_way_lets_no_bad_value_pass(bad):
     columns = learned(raw_of([b'{"a": "x"}']))
     with pytest.raises(FlowlogError, match="value at offset 1 of t-0"):
         columns.convert(raw_of([b'{"a": "x"}', bad]), columns.plan(["a"], False, "fail"))
+
+
+CELLS = {
+    "text": ['"x"', '""', '"null"', '"é:}"', '"a,b"', '"\\""', '"\\u0041"', '"\t"'],
+    "int": ["0", "-12", "9223372036854775807", "9223372036854775808", "01", "+1", "1.0"],
+    "double": ["0.5", "-1.25", "7", "1e3", "9007199254740993", "0.123456789012345678", "1.", "NaN"],
+    "day": ['"2026-01-02"', '"2026-02-03"', '"2026-02-30"', '"20260102"'],
+    "bool": ["true", "false", "True", "1"],
+}
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_the_fast_ways_agree_with_the_slow_one(seed, monkeypatch):
+    def encoded(rng, odd_share):
+        cells = {
+            name: rng.choice(
+                [*texts, "[1]", "{}"] if rng.random() < odd_share else [*texts[:2], "null"]
+            )
+            for name, texts in CELLS.items()
+        }
+        fields = [f'"{name}":{" " * (seed % 2)}{cell}' for name, cell in cells.items()]
+        if rng.random() < odd_share:
+            fields = rng.choice(
+                [fields[1:], fields[::-1], [*fields, '"new":1'], [*fields, '"int":5']]
+            )
+        text = "{" + ("," + " " * (seed % 2)).join(fields) + "}"
+        return (
+            rng.choice([f"{text}\n{text}", text[:-1]]) if rng.random() < odd_share else text
+        ).encode()
+
+    def outcome(raw, names):
+        columns = learned(sample, "json")
+        try:
+            return str(columns.convert(raw, columns.plan(names, names is None, "fail")).to_pylist())
+        except (FlowlogError, MisfitError) as error:
+            return type(error)
+
+    rng, split_count = random.Random(seed), 0
+    sample = raw_of([b'{"text":"x","int":1,"double":0.5,"day":"2026-01-02","bool":true}'])
+    split = json_columns._split
+
+    def counted(*arguments):
+        nonlocal split_count
+        split_count += (arrays := split(*arguments)) is not None
+        return arrays
+
+    monkeypatch.setattr(json_columns, "_split", counted)
+    for _ in range(60):
+        raw = raw_of([encoded(rng, 0.08) for _ in range(3)])
+        names = rng.choice([None, rng.sample(list(CELLS), 2)])
+        with monkeypatch.context() as slowly:
+            slowly.setattr(records, "parse_objects", lambda *_, **__: None)
+            expected = outcome(raw, names)
+        assert outcome(raw, names) == expected, raw["value"].to_pylist()
+    assert split_count > 5
 
 
 SCALARS = [

@@ -12,6 +12,7 @@ from flowlog.cli import options
 from flowlog.cli.commands import Command
 from flowlog.cli.consume import sigterm_as_ctrl_c
 from flowlog.extras import require
+from flowlog.sql.loading import load_libraries
 from flowlog.text_files import user_path
 from flowlog.text_values import parse_size, plural
 
@@ -81,8 +82,9 @@ def command(
         raise click.UsageError("--follow never completes a file or a JSON list; use -o jsonl")
     if (memory_bytes := parse_size(given["memory"])) < _MEMORY_MIN_BYTES:
         raise click.UsageError("--memory must be at least 32MiB")
-    for module in ("duckdb", "pyarrow", "prompt_toolkit")[: 3 if opens_shell else 2]:
-        require(module, extra="duckdb", needed_by="flowlog sql")
+    load_libraries("flowlog sql")
+    if opens_shell:
+        require("prompt_toolkit", extra="duckdb", needed_by="the shell of flowlog sql")
     from flowlog.cli.export_files import output_file
     from flowlog.sql.session import Session
 

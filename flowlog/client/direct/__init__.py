@@ -3,3 +3,5 @@
 It does non-blocking I/O in the caller's thread: a background thread would wait 5 ms for the GIL at
 each system call while the caller computes. Only connecting and logging in run in threads.
 """
+
+import flowlog.wire  # noqa: F401  # before any module of kio, which then loads much faster
