@@ -126,6 +126,12 @@ def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> 
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_sql_benchmark_gets_the_right_answers_and_prints_its_table() -> None:
+    assert "| DuckDB, from a file | " in _run("benchmarks.sql")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
     assert "\n| 10 | " in _run("benchmarks.acl_change")
 
