@@ -1,0 +1,21 @@
+"""The guide's ten questions have the answers that it prints."""
+
+from flowlog.cli.main import main
+from flowlog.client.producing import RecordWriter
+from flowlog.client.topics import NewTopic, create_topic
+from flowlog.demo.flight_data import january, report
+from tests.frames.logs import cluster_of
+from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.test_guide import DOCS, blocks
+
+
+def test_each_query_prints_the_answer_below_it(flowlog_broker, capsys):
+    cluster, page = cluster_of(flowlog_broker), DOCS / "guide" / "sql.md"
+    create_topic(cluster, NewTopic("flights", 1))
+    with RecordWriter(cluster, "flights") as writer:
+        for flight in january():
+            writer.write(report(flight))
+    queries, answers = ([one.text for one in blocks(page, kind)] for kind in ("sql", "text"))
+    assert len(queries) == 10
+    assert main(["sql", "-b", flowlog_broker.bootstrap, "".join(queries)]) == 0
+    assert capsys.readouterr().out == "\n".join(answers)
