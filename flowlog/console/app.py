@@ -14,7 +14,7 @@ import flowlog
 from flowlog.errors import FlowlogError
 
 from . import assets
-from .api import apps, brokers, groups, home, letters, records, tables, topics, transactions
+from .api import apps, brokers, groups, home, letters, query, records, tables, topics, transactions
 from .context import Context
 from .endpoints import Endpoints, error_document, refusal
 
@@ -90,6 +90,7 @@ def _api(api: Endpoints) -> list[Route]:
         api.read("/record", records.show_record),
         api.feed("/records/tail", records.tail),
         api.change("/records/produce", records.produce),
+        api.job("/query", query.run),
         api.read("/groups", groups.list_groups),
         api.read("/group", groups.show_group),
         api.change("/group/reset", groups.reset),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeVar, get_origin, get_type_hints
@@ -112,6 +113,42 @@ class Endpoints:
 
         return Route(path, handle, methods=["POST"])
 
+    def job(self, path: str, function: Callable[..., Any]) -> Route:
+        """A POST route that changes nothing, but is costly. Its function has its own limits.
+
+        Its second argument tells whether the browser has left, or the console closes.
+        """
+        parameters = _Parameters(function, own_count=2)
+
+        async def handle(request: Request) -> Response:
+            given, has_left = parameters.of_json(await _body(request)), threading.Event()
+
+            def is_cancelled() -> bool:
+                return has_left.is_set() or self._context.closing.is_set()
+
+            def call() -> Any:
+                try:
+                    return function(self._context, is_cancelled, **given)
+                except FlowlogError as error:  # A task group would wrap it.
+                    return error
+
+            async def watch() -> None:
+                try:
+                    while (await request.receive())["type"] != "http.disconnect":
+                        pass
+                finally:
+                    has_left.set()
+
+            async with anyio.create_task_group() as group:
+                group.start_soon(watch)
+                outcome = await self._run(call, timeout_s=None)
+                group.cancel_scope.cancel()
+            if isinstance(outcome, FlowlogError):
+                raise outcome
+            return _json(outcome)
+
+        return Route(path, handle, methods=["POST"])
+
     def feed(self, path: str, function: Callable[..., Feed]) -> Route:
         """A GET route for a generator of events. It gets `Last-Event-ID` as `last_id`."""
         parameters = _Parameters(function)
@@ -159,13 +196,13 @@ class Endpoints:
 
 
 class _Parameters:
-    """A function's parameters after the first. Its methods raise `ConfigError`."""
+    """A function's parameters after the first `own_count`. Its methods raise `ConfigError`."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], own_count: int = 1) -> None:
         types = get_type_hints(function, include_extras=True)
         fields: list[Any] = [
             (one.name, types[one.name], *(() if one.default is one.empty else (one.default,)))
-            for one in list(inspect.signature(function).parameters.values())[1:]
+            for one in list(inspect.signature(function).parameters.values())[own_count:]
         ]
         self._lists = {
             n for n, kind in get_type_hints(function).items() if get_origin(kind) is tuple

@@ -17,6 +17,7 @@ from flowlog.client.topics import NewTopic, create_topic, delete_records
 from flowlog.console.mount import serving
 from flowlog.ports import free_port
 from tests.console.world import (
+    ENDLESS,
     LARGE_NUMBER,
     MARKUP,
     ODD_NAME,
@@ -56,6 +57,7 @@ PAGES = {
     "topics/orders?tab=groups": [ODD_NAME, "shop"],
     "topics/orders?tab=settings": ["retention.ms"],
     "topics/shop-dlq?tab=letters": [MARKUP],
+    "query": ["show tables"],
     "groups": [ODD_NAME, "shop"],
     f"groups/{ODD}": [ODD_NAME, "Oldest unread record", "No members"],
     "brokers": ["Broker 1", "Metadata quorum", "leader"],
@@ -179,6 +181,34 @@ def test_an_error_leads_to_its_record_whose_key_value_and_header_stay_text(tab):
     tab.shows("Partition", "offset", f'"note": "{MARKUP}"')
     expect(tab.page.locator(".value pre").first).to_have_text(MARKUP)
     expect(tab.page.locator("td")).to_have_text([MARKUP, MARKUP])
+
+
+def test_a_query_is_cancelled_refused_or_answered_and_its_result_stays_text(tab, cluster, topic):
+    value = json.dumps({"note": MARKUP, "n": LARGE_NUMBER, "gap": None}).encode()
+    write(cluster, topic, OutgoingRecord(key=b"k", value=value))
+    box, asked = tab.page.get_by_label("SQL"), []
+    tab.page.on("request", lambda one: one.method == "POST" and asked.append(one))
+    tab.expect_status(400)
+
+    tab.open(f"query?sql={quote(ENDLESS)}")
+    expect(box).to_have_value(ENDLESS)
+    assert not asked
+    tab.press("Run")
+    tab.press("Cancel")
+    tab.shows("The query was cancelled")
+
+    box.fill(f'select "{MARKUP}"')
+    box.press("Control+Enter")
+    tab.shows(MARKUP, within="[role=alert]")
+
+    sql = f'select note as "{MARKUP}", n, gap from "{topic}"'
+    box.fill(sql)
+    tab.press("Run")
+    expect(tab.page.locator("td")).to_have_text([MARKUP, str(LARGE_NUMBER), "null"])
+    expect(tab.page.locator("th").first).to_have_text(MARKUP)
+    tab.shows("1 row")
+    tab.page.reload()
+    expect(box).to_have_value(sql)
 
 
 def test_odd_names_and_keys_work_in_links(tab):

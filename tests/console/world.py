@@ -24,6 +24,7 @@ from tests.e2e.zombies.raw_producer import RawProducer
 MARKUP = "<img src=x onerror=alert(1)>"
 ODD_NAME = f"../a/b.c%2F?#' \"{MARKUP}"
 LARGE_NUMBER = 2**63 - 1
+ENDLESS = "select sum(hash(range)) from range(1000000000000000)"
 SHOP = f"{Path(__file__).with_name('shop.py')}:app"
 PROPERTIES = {
     **BROKER_PROPERTIES,

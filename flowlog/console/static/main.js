@@ -13,6 +13,7 @@ import { BrokerPage, BrokersPage } from "./pages/brokers.js";
 import { GroupPage } from "./pages/group.js";
 import { GroupsPage } from "./pages/groups.js";
 import { HomePage } from "./pages/home.js";
+import { QueryPage } from "./pages/query.js";
 import { TablePage } from "./pages/table.js";
 import { TablesPage } from "./pages/tables.js";
 import { RecordPage, TopicPage } from "./pages/topic.js";
@@ -33,6 +34,7 @@ const SECTIONS = [
     key: "t",
     pages: { 0: TopicsPage, 1: TopicPage, 3: RecordPage },
   },
+  { id: "query", title: "Query", icon: "search", key: "q", pages: { 0: QueryPage } },
   { id: "groups", title: "Groups", icon: "users", key: "g", pages: { 0: GroupsPage, 1: GroupPage } },
   { id: "brokers", title: "Brokers", icon: "server", key: "b", pages: { 0: BrokersPage, 1: BrokerPage } },
   {

@@ -31,11 +31,16 @@ async function request(address, options, parse = JSON.parse) {
 
 export const get = (path, parameters, parse) => request(url(path, parameters), {}, parse);
 
-/** Describe a change; with `execute`, make it. */
-export function post(path, body, execute = false) {
+function send(address, body, signal) {
   const headers = { "content-type": "application/json" };
-  return request(url(path, { execute }), { method: "POST", headers, body: JSON.stringify(body) });
+  return request(address, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
+
+/** Describe a change; with `execute`, make it. */
+export const post = (path, body, execute = false) => send(url(path, { execute }), body);
+
+/** Run a job. Aborting the signal also ends it in the console. */
+export const ask = (path, body, signal) => send(url(path), body, signal);
 
 /**
  * Load a path, and again `everyMs` after each answer while the tab is visible. A null path loads nothing.

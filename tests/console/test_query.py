@@ -1,0 +1,72 @@
+"""The query page's route. What a locked query may do is tested in `tests/sql`."""
+
+import json
+import shlex
+import socket
+import subprocess
+
+import pytest
+from flowlog.sql import locked
+
+from flowlog.console.api import query
+from tests.console.world import ENDLESS
+from tests.e2e.waiting import wait_until
+
+
+@pytest.fixture
+def processes(monkeypatch):
+    started = []
+
+    class Noted(subprocess.Popen):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            started.append(self)
+
+    monkeypatch.setattr(locked.subprocess, "Popen", Noted)
+    return started
+
+
+def test_a_long_result_is_cut_and_its_command_is_quoted(api):
+    sql = "-- it's $HOME\nselect range as n, null as gap from range(2000)"
+    answer = api.post("query", sql=sql)
+    assert [one["name"] for one in answer["columns"]] == ["n", "gap"]
+    assert (len(answer["rows"]), answer["rows"][1], answer["is_cut"]) == (1000, ["1", None], True)
+    assert shlex.split(answer["command"])[-2:] == ["--", sql]
+
+
+@pytest.mark.thorough
+def test_a_query_reads_no_file(api, tmp_path):
+    (tmp_path / "note.csv").write_text("word\nprivate\n")
+    for source in f"'{tmp_path}/note.csv'", f"read_text('{tmp_path}/note.csv')":
+        assert "private" not in str(api.post("query", 400, sql=f"select * from {source}"))
+
+
+def test_other_sites_and_bad_requests_start_no_query(api, processes):
+    for headers, status in (
+        ({"origin": "http://other.example"}, 403),
+        ({"content-type": "a/b"}, 400),
+    ):
+        response = api.http.post("/api/v1/query", json={"sql": "select 1"}, headers=headers)
+        assert response.status_code == status
+    assert api.http.get("/api/v1/query", params={"sql": "select 1"}).status_code == 405
+    for body in {}, {"sql": ""}, {"sql": "select 1", "is_cancelled": 1}:
+        assert "invalid request" in api.post("query", 400, **body)["error"]
+    assert processes == []
+
+
+def test_a_query_holds_up_no_page_and_ends_when_its_browser_leaves(api, processes, monkeypatch):
+    monkeypatch.setattr(query, "LIMITS", locked.Limits(seconds=3600))
+    url, body = api.http.base_url, json.dumps({"sql": ENDLESS})
+    head = f"POST /api/v1/query HTTP/1.1\r\nhost: {url.host}\r\ncontent-type: application/json"
+    with socket.create_connection((url.host, url.port)) as browser:
+        browser.sendall(f"{head}\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+        wait_until(lambda: bool(processes), what="started")
+        api.get("topics")
+        assert processes[0].returncode is None
+    wait_until(lambda: processes[0].returncode == -9, what="ended")
+
+
+def test_without_the_extra_the_error_says_how_to_install_it(api, tmp_path, monkeypatch):
+    (tmp_path / "duckdb.py").write_text("raise ModuleNotFoundError('No module named duckdb')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    assert api.post("query", 400, sql="select 1")["hint"] == "pip install 'flowlog[duckdb]'"
