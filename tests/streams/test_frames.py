@@ -224,6 +224,7 @@ class Checked:
         (Click, lambda f: f.with_columns(_timestamp=datetime(2025, 1, 1)), "with a zone"),
         (Click, lambda f: f.with_columns(_headers=1), "_headers is not a list"),
         (Click, lambda f: f["ms"], "returned a Series"),
+        (dict, lambda f: f.with_columns(page=pl.Series([object()])), "Python objects"),
         (Checked, lambda f: f.with_columns(ms=-1), ">= 0"),
     ],
 )

@@ -72,8 +72,10 @@ class InputFrames:
             else:
                 kind = pa.int32() if name == "_partition" else pa.int64()
                 arrays[name] = pa.array(_of_messages(messages, name[1:]), kind)
-        table = pa.Table.from_arrays(list(arrays.values()), list(arrays))
-        return table if self._polars is None else self._polars.from_arrow(table)
+        if (polars := self._polars) is None:
+            return pa.table(arrays)
+        # Column by column: for a whole frame, Polars waits for its pool of threads.
+        return polars.DataFrame([polars.Series(name, array) for name, array in arrays.items()])
 
     def times_ms(self, times: Sequence[int]) -> Any:
         """As `of_arrays` takes them."""
@@ -99,7 +101,7 @@ class ResultFrames:
         """What the function returned, as an Arrow table; None if it has no rows."""
         if type(result).__module__.startswith("polars."):
             result = result.collect() if hasattr(result, "collect") else result
-            result = result.to_arrow() if hasattr(result, "columns") else result
+            result = _from_polars(result) if hasattr(result, "columns") else result
         if isinstance(result, pa.RecordBatch):
             result = pa.Table.from_batches([result])
         if result is not None and not isinstance(result, pa.Table):
@@ -140,6 +142,13 @@ class ResultFrames:
             return values
         kept = iter(values)
         return [None if is_deleted else next(kept) for is_deleted in deleted.to_pylist()]
+
+
+def _from_polars(frame: Any) -> Any:
+    columns = frame.get_columns()
+    if held := [one.name for one in columns if one.dtype.is_object()]:
+        raise TypeError(f"{held[0]} is a column of Python objects; give it a type of Polars")
+    return pa.table({one.name: one.to_arrow() for one in columns})
 
 
 def _fields_of(table: Any) -> Any:
