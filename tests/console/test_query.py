@@ -4,12 +4,25 @@ import json
 import shlex
 import socket
 import subprocess
+from contextlib import closing
 
+import httpx
 import pytest
-from flowlog.sql import locked
 
+import flowlog as fl
+from flowlog.acls import Operation, Resource
+from flowlog.client.acls import AclAdmin
+from flowlog.client.cluster import Cluster
+from flowlog.client.records import OutgoingRecord
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, create_topic
 from flowlog.console.api import query
-from tests.console.world import ENDLESS
+from flowlog.console.mount import serving
+from flowlog.sql import locked
+from tests.broker.gate.users import GUARDED, allow
+from tests.broker.security.secured import Keys
+from tests.console.api import Api
+from tests.console.world import ENDLESS, write
 from tests.e2e.waiting import wait_until
 
 
@@ -39,6 +52,30 @@ def test_a_query_reads_no_file(api, tmp_path):
     (tmp_path / "note.csv").write_text("word\nprivate\n")
     for source in f"'{tmp_path}/note.csv'", f"read_text('{tmp_path}/note.csv')":
         assert "private" not in str(api.post("query", 400, sql=f"select * from {source}"))
+
+
+@pytest.mark.thorough
+def test_a_query_has_the_rights_of_the_consoles_login_also_when_it_is_read_only(tmp_path):
+    keys = Keys(tmp_path)
+    properties = GUARDED | keys.broker() | {"super.users": "User:admin;User:broker"}
+    with fl.Broker(properties=properties) as broker:
+        admin, alice = (
+            ClientSettings(broker.bootstrap, keys.client("PLAIN", user), timeout_s=60)
+            for user in ("admin", "alice")
+        )
+        for topic in "open", "closed":
+            create_topic(Cluster(admin), NewTopic(topic, 1))
+            write(Cluster(admin), topic, OutgoingRecord(key=b"k", value=b'{"word":"private"}'))
+        with closing(AclAdmin(admin)) as acls:
+            acls.add([allow("alice", Operation.READ, Resource.TOPIC, "open")])
+            acls.add([allow("alice", Operation.DESCRIBE, Resource.TOPIC, "closed")])
+        with (
+            serving(alice, "127.0.0.1:0", mode="read-only") as url,
+            httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+        ):
+            assert Api(http).post("query", sql='select word from "open"')["rows"] == [["private"]]
+            refusal = Api(http).post("query", 403, sql="select word from closed")
+    assert refusal["code"] == "NOT_ALLOWED"
 
 
 def test_other_sites_and_bad_requests_start_no_query(api, processes):

@@ -19,6 +19,7 @@ function Answer({ answer }) {
       row[at] === null ? html`<i class="muted">null</i>` : html`<div class="cell mono">${row[at]}</div>`,
   }));
   const count = format.plural(answer.rows.length, "row");
+  const read = answer.read_count > 0 && `; ${format.count(answer.read_count)} read`;
   return html`${answer.warnings.map((text) => html`<${Notice} tone="warn">${format.sentence(text)}<//>`)}
     ${
       answer.is_cut &&
@@ -29,7 +30,7 @@ function Answer({ answer }) {
       <div class="answer">
         <${Table} columns=${columns} rows=${answer.rows} empty=${html`<${Empty} title="No rows" />`} />
       </div>
-      <footer class="card-foot"><span>${count}; ${format.count(answer.read_count)} read</span></footer>
+      <footer class="card-foot"><span>${count}${read}</span></footer>
     <//>`;
 }
 
