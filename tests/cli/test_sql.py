@@ -21,6 +21,7 @@ from flowlog.sql.catalog import Decoding
 from flowlog.sql.session import Session
 from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, wait_until, write
+from tests.registry.serving import serving
 
 NOTES = [{"n": 2**62, "text": "=1+1"}, {"n": -3, "text": 'a,"\x1b\n'}, {"text": ""}]
 SELECT = "select n, text from notes"
@@ -73,6 +74,18 @@ def test_a_bad_record_fails_the_query_and_keeps_the_old_file(run, flowlog_broker
 def test_a_format_may_be_given_for_one_topic(ask):
     text = 'select b.value, n from "bad-notes" b join notes using (_offset) where _offset = 1'
     assert ask("sql", "-o", "csv", "--value-format", "bad-notes=text", text) == "value,n\noops,-3\n"
+
+
+def test_avro_is_read_with_the_schemas_of_the_cluster(ask, flowlog_broker, tmp_path):
+    fields = [{"name": "day", "type": {"type": "int", "logicalType": "date"}}]
+    (path := tmp_path / "a.avsc").write_text(
+        json.dumps({"type": "record", "name": "A", "fields": fields})
+    )
+    ask("topics", "create", "days")
+    with serving(flowlog_broker.bootstrap) as registry:
+        options = ("--registry", registry.url, "--value-schema", str(path))
+        ask("produce", "days", *options, stdin='{"day": "2026-01-31"}')
+    assert ask("sql", "-o", "csv", "select day + 1 as next from days") == "next\n2026-02-01\n"
 
 
 @pytest.mark.parametrize(
