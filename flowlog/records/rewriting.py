@@ -57,6 +57,11 @@ def conform(
         raise KafkaError(ErrorCode.message_too_large, str(error)) from None
     except CorruptBatchError as error:
         raise KafkaError(ErrorCode.invalid_record, f"unreadable records: {error}") from None
+    return with_topic_codec(batch, rules, expand)
+
+
+def with_topic_codec(batch: RecordBatchView, rules: RecordRules, expand: Expand) -> RecordBatchView:
+    """A valid batch as the topic stores it. Raises KafkaError MESSAGE_TOO_LARGE."""
     if rules.codec is None or batch.codec is rules.codec:
         return batch
     max_bytes = rules.limits.max_message_bytes

@@ -1,11 +1,13 @@
-"""Validation of every produced batch: its header and its first records.
+"""Validation of every produced batch: its header, and its records.
 
-The records of a large batch are stored as opaque bytes, because scanning them costs more than all
-other work (docs/decisions, 0060). Instead, the record count is checked against the size, and the
+With the native codec, `passes_natively` checks every record. `check_records` does the same in Python:
+it names the records that fail, and takes batches that are too large to expand at once.
+
+Without the codec, the records of a large batch are stored as opaque bytes, because scanning them costs
+more than all other work (docs/decisions, 0060). The record count is checked against the size, and the
 first record of an uncompressed batch is parsed: a broken encoder gets the first record wrong too.
-Batches with few records are checked in full. `check_records` scans small compressed batches, and all
-batches of topics that need it (compaction, their own codec, a limit on old timestamps).
-The fetch path checks a batch that a consumer is stuck on.
+Batches with few records are checked in full, as are all of topics that need it (compaction, their own
+codec, a limit on old timestamps). The fetch path checks a batch that a consumer is stuck on.
 
 Source: ProduceRequest.validateRecords and LogValidator in apache/kafka.
 """
@@ -20,6 +22,7 @@ from crc32c import crc32c
 from kio.schema.errors import ErrorCode
 
 from flowlog.errors import KafkaError
+from flowlog.records import native
 from flowlog.records.record_scan import (
     RECORD_BYTES_MIN,
     check_first_records,
@@ -34,6 +37,7 @@ from .batch import (
     CODEC_MASK,
     CONTROL_BIT,
     HEADER_BYTES,
+    LOG_APPEND_TIME_BIT,
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_BIT,
@@ -83,16 +87,26 @@ class RecordRules:
 
 
 def validate_batch(
-    view: RecordBatchView, limits: BatchLimits, *, now_ms: int, zstd_allowed: bool = True
-) -> None:
+    view: RecordBatchView,
+    limits: BatchLimits,
+    *,
+    now_ms: int,
+    zstd_allowed: bool = True,
+    skips_records: bool = False,
+) -> bool:
     """Check the one batch of a produce partition; `view` must start its buffer.
+
+    Returns whether it is one plain record, and so checked in full. `skips_records`: the caller
+    checks the records of any other batch.
 
     Raises:
         KafkaError: CORRUPT_MESSAGE, INVALID_RECORD, MESSAGE_TOO_LARGE, INVALID_TIMESTAMP or
             UNSUPPORTED_COMPRESSION_TYPE, as Kafka answers them.
     """
-    if view.record_count != 1 or not _is_valid_single(view, limits, now_ms):
-        _validate_any(view, limits, now_ms, zstd_allowed)
+    if view.record_count == 1 and _is_valid_single(view, limits, now_ms):
+        return True
+    _validate_any(view, limits, now_ms, zstd_allowed, skips_records)
+    return False
 
 
 def _is_valid_single(view: RecordBatchView, limits: BatchLimits, now_ms: int) -> bool:
@@ -116,7 +130,11 @@ def _is_valid_single(view: RecordBatchView, limits: BatchLimits, now_ms: int) ->
 
 
 def _validate_any(
-    view: RecordBatchView, limits: BatchLimits, now_ms: int, zstd_allowed: bool
+    view: RecordBatchView,
+    limits: BatchLimits,
+    now_ms: int,
+    zstd_allowed: bool,
+    skips_records: bool = False,
 ) -> None:
     _validate_extent(view, limits)
     attributes = view.attributes
@@ -139,7 +157,8 @@ def _validate_any(
         view.check_crc()
     except CorruptBatchError as error:
         raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
-    _validate_records(view, attributes & CODEC_MASK)
+    if attributes & CODEC_MASK or not skips_records:
+        _validate_records(view, attributes & CODEC_MASK)
     if view.max_timestamp_ms < view.base_timestamp_ms:  # Retention uses the max timestamp.
         raise KafkaError(
             ErrorCode.invalid_timestamp,
@@ -155,6 +174,26 @@ def is_small_compressed(view: RecordBatchView) -> bool:
         view.attributes & CODEC_MASK != 0
         and view.record_count <= FEW_RECORDS_MAX
         and view.batch_length <= SMALL_BATCH_BYTES_MAX
+    )
+
+
+def passes_natively(batch: RecordBatchView, rules: RecordRules, body: Buffer, now_ms: int) -> bool:
+    """Whether `check_records` would accept the uncompressed records in `body`. Needs the codec.
+
+    False leaves the decision to that.
+    """
+    try:
+        lowest_ms, highest_ms, keyless_count = native.codec.check_records(batch.encoded, body)
+    except ValueError:
+        return False
+    if keyless_count and rules.needs_keys:
+        return False
+    limits = rules.limits
+    if batch.attributes & LOG_APPEND_TIME_BIT:
+        lowest_ms = highest_ms = batch.max_timestamp_ms
+    return not limits.checks_timestamps or (
+        now_ms - limits.timestamp_before_max_ms <= lowest_ms
+        and highest_ms <= now_ms + limits.timestamp_after_max_ms
     )
 
 

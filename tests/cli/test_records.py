@@ -17,6 +17,7 @@ from uuid import uuid4
 import confluent_kafka
 import pytest
 
+from flowlog.broker import embedded
 from flowlog.cli import consume, tail
 from flowlog.cli.exits import ExitCode
 from flowlog.cli.record_text import RecordPrinter
@@ -27,6 +28,7 @@ from flowlog.client.groups import alter_offsets, committed_offsets
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete_topic
+from flowlog.records import native
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
@@ -487,19 +489,22 @@ def test_ctrl_c_ends_a_tail_with_a_count(ask: Ask, flowlog_broker: Broker, topic
 
 
 def test_consuming_stops_at_records_that_cannot_be_read(
-    run: Run, ask: Ask, topic: str, flowlog_broker: Broker
+    run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not a word came of them once, nor of those behind them."""
-    ask("produce", topic, stdin="good\n")
+    topic = "unreadable"
     m = messages.produce
     row = m.PartitionProduceData(index=0, records=MANY_CUT_SHORT)
     data = m.TopicProduceData(name=topic, partition_data=(row,))
     request = m.ProduceRequest(acks=-1, timeout_ms=9000, topic_data=(data,))
-    with RawConnection(flowlog_broker.bootstrap) as connection:
-        answer = connection.call(0, 9, request)
-    if answer.responses[0].partition_responses[0].error_code:
-        pytest.skip("this broker reads all records before it stores them")
-    code, out, error = run("consume", topic, "-e", "-b", flowlog_broker.bootstrap)
+    with embedded.Broker() as broker, RawConnection(broker.bootstrap) as connection:
+        assert run("topics", "create", topic, "--partitions", "1", "-b", broker.bootstrap)[0] == 0
+        assert run("produce", topic, "-b", broker.bootstrap, stdin="good\n")[0] == 0
+        with monkeypatch.context() as patches:
+            patches.setattr(native, "codec", None)  # With it the broker refuses the batch.
+            answer = connection.call(0, 9, request)
+        assert not answer.responses[0].partition_responses[0].error_code
+        code, out, error = run("consume", topic, "-e", "-b", broker.bootstrap)
     assert code != 0
     assert out.startswith("good\n")
     assert "offset 100" in error

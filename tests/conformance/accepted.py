@@ -61,10 +61,9 @@ ACCEPTED: Final[tuple[Accepted, ...]] = (
         0,
         "malformed_batches",
         r"#15 ",
-        "Offsets that do not count up inside a batch are refused where records are read; Kafka stores "
-        "them. Of more than 16 records only the first is read, unless the topic asks for more, and "
-        "none that are compressed. A consumer that cannot get past a bad one gets an error; "
-        "Kafka reads all records when they come in.",
+        "Offsets that do not count up inside a batch are refused; Kafka stores them. Without the "
+        "native codec, only the first of more than 16 records is read, unless the topic asks for more, "
+        "and none that are compressed. A consumer that cannot get past a bad one then gets an error.",
     ),
     Accepted(
         0,

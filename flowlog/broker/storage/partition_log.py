@@ -35,7 +35,7 @@ from flowlog.broker.storage.segment.lookup import find_batch
 from flowlog.broker.storage.segment.segment import LogSegment
 from flowlog.broker.storage.segment.segment_list import SegmentList
 from flowlog.errors import KafkaError, StorageError
-from flowlog.records import rewriting
+from flowlog.records import native, rewriting
 from flowlog.records.batch import (
     CONTROL_BIT,
     Buffer,
@@ -918,13 +918,20 @@ def _client_batch(
         batch = RecordBatchView(batches)
     except CorruptBatchError as error:
         raise KafkaError(ErrorCode.invalid_record, f"incomplete batch: {error}") from None
+    has_codec = native.codec is not None
     try:
-        validate_batch(batch, config.batch_limits, now_ms=now_ms, zstd_allowed=zstd_allowed)
+        is_plain = validate_batch(
+            batch,
+            config.batch_limits,
+            now_ms=now_ms,
+            zstd_allowed=zstd_allowed,
+            skips_records=has_codec,
+        )
     except KafkaError as error:
         if error.error_code is ErrorCode.invalid_timestamp and not is_conformed:
             conform_inline(batch, config, now_ms)  # Names the records.
         raise
-    reads_records = is_small_compressed(batch) or (
+    reads_records = (not is_plain and (has_codec or is_small_compressed(batch))) or (
         config.may_read_records and config.reads_records(batch)
     )
     return conform_inline(batch, config, now_ms) if reads_records and not is_conformed else batch

@@ -23,8 +23,9 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.storage.files.environment import StorageEnvironment
 from flowlog.errors import KafkaError
 from flowlog.lazy import LazyModule
-from flowlog.records import compression
+from flowlog.records import compression, native
 from flowlog.records.batch import (
+    CODEC_MASK,
     NO_TIMESTAMP,
     Buffer,
     Codec,
@@ -34,7 +35,8 @@ from flowlog.records.batch import (
 )
 from flowlog.records.compression import decompress
 from flowlog.records.record_scan import scan_records, timestamp_of
-from flowlog.records.rewriting import conform
+from flowlog.records.rewriting import conform, with_topic_codec
+from flowlog.records.validation import passes_natively
 
 from .log_config import LogConfig
 
@@ -149,6 +151,10 @@ T = TypeVar("T")
 RECORDS_HERE_MAX: Final = 1000
 BYTES_HERE_MAX: Final = 64 * 1024
 """Decompressed size. Both bounds correspond to about a millisecond."""
+NATIVE_HERE_MAX: Final = (0, 256 * 1024, 1 << 20, 1 << 20, 1 << 20)
+"""By compression, the decompressed size that the native codec checks in about that time."""
+NATIVE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""What a thread expands at once for the native codec. Larger batches are scanned in chunks."""
 
 TIMESTAMP_MAX: Final = 2**63 - 1
 """A client's base timestamp plus delta may exceed this."""
@@ -199,6 +205,10 @@ def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> Re
         NeedsThreadError: the batch is not small, or the topic's compression level is slow.
         KafkaError: as `rewriting.conform`.
     """
+    if native.codec is not None and (config.codec is None or config.codec is batch.codec):
+        max_bytes = NATIVE_HERE_MAX[batch.attributes & CODEC_MASK]
+        if _checked_natively(batch, config, now_ms, max_bytes) is not None:
+            return batch
     if config.compresses_slowly and batch.codec is not config.codec:
         raise NeedsThreadError(batch)
     try:
@@ -210,9 +220,29 @@ def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> Re
     return conform(batch, config.record_rules, lambda: (records,), now_ms=now_ms)
 
 
+def _checked_natively(
+    batch: RecordBatchView, config: LogConfig, now_ms: int, max_bytes: int
+) -> Buffer | None:
+    """The uncompressed records; None if they are not valid, or expand to more than `max_bytes`."""
+    body: Buffer = batch.records_blob
+    if batch.attributes & CODEC_MASK:
+        max_bytes = min(max_bytes, config.max_decompressed_bytes)
+        if len(body) > max_bytes:
+            return None
+        try:
+            body = decompress(batch.codec, batch.records_blob, max_bytes=max_bytes)
+        except (CorruptBatchError, DecompressedTooLargeError):
+            return None
+    return body if passes_natively(batch, config.record_rules, body, now_ms) else None
+
+
 def conform_in_thread(batches: Buffer, config: LogConfig, now_ms: int) -> Buffer:
     """`rewriting.conform` for a batch of any size, in little memory. Blocking."""
     batch = RecordBatchView(batches)
+    if native.codec is not None and (
+        body := _checked_natively(batch, config, now_ms, NATIVE_BYTES_MAX)
+    ):
+        return with_topic_codec(batch, config.record_rules, lambda: (body,)).buffer
     with ExitStack() as opened:
 
         def expand() -> Iterator[Buffer]:

@@ -13,7 +13,8 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.embedded import Broker
-from flowlog.broker.storage import partition_log
+from flowlog.broker.storage import partition_log, record_reading
+from flowlog.records import native
 from flowlog.records.batch import Codec
 from flowlog.records.builder import build_batch
 from flowlog.records.compression import compress_chunks
@@ -72,7 +73,19 @@ def many(count: int, *, codec: Codec = Codec.GZIP, sequence: int = 0) -> bytes:
 
 
 @pytest.fixture
-def held(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
+def in_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Thousands of compressed records are read in a thread, with the native codec too."""
+    monkeypatch.setattr(record_reading, "NATIVE_HERE_MAX", (1000,) * len(Codec))
+
+
+@pytest.fixture
+def without_codec(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Large batches are stored unread."""
+    monkeypatch.setattr(native, "codec", None)
+
+
+@pytest.fixture
+def held(monkeypatch: pytest.MonkeyPatch, in_threads: None) -> Iterator[threading.Event]:
     """Threads that read records wait for this event."""
     event = threading.Event()
     work = partition_log.conform_in_thread
@@ -122,6 +135,7 @@ async def test_a_producers_batches_stay_in_order_when_some_are_read_in_a_thread(
     assert [row.base_offset for row in rows] == [sum(sizes[:n]) for n in range(len(sizes))]
 
 
+@pytest.mark.usefixtures("in_threads")
 async def test_nothing_in_a_request_overtakes_a_batch_that_is_read_first(broker: Broker) -> None:
     """Two rows of one partition, which Kafka's clients never send: sequences tell their order."""
     request = a_produce("compacted", many(3000), many(2, sequence=3000))
@@ -159,6 +173,7 @@ async def test_a_time_is_found_in_a_batch_that_is_read_in_a_thread(broker: Broke
     assert none.offset == -1
 
 
+@pytest.mark.usefixtures("without_codec")
 async def test_a_time_beyond_all_numbers_is_answered_with_the_greatest(broker: Broker) -> None:
     """Base and delta are the client's; the header's latest timestamp hides their sum."""
     greatest = 2**63 - 1
@@ -184,6 +199,7 @@ async def test_a_small_batch_of_malformed_records_is_refused_by_every_topic(brok
         assert (await produce(client, "topic", GOOD)).base_offset == 0
 
 
+@pytest.mark.usefixtures("without_codec")
 async def test_a_consumer_that_cannot_get_past_a_batch_hears_why(
     broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:

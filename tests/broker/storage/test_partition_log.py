@@ -396,8 +396,9 @@ def test_a_log_without_timestamps_answers_no_look_up(home, make_batch: MakeBatch
 
 
 def test_a_look_up_does_not_expand_more_than_allowed(home, make_batch: MakeBatch) -> None:
-    log = home.open(config=LogConfig(max_decompressed_bytes=10_000))
-    append(log, make_batch(20, size=50_000, codec=Codec.ZSTD))  # Fewer are read when they come.
+    log = home.open(config=LogConfig())
+    append(log, make_batch(20, size=50_000, codec=Codec.ZSTD))
+    log.config = LogConfig(max_decompressed_bytes=10_000)
     with pytest.raises(KafkaError) as error:
         log.reader.find_offset_for_timestamp(0)
     assert code(error) is ErrorCode.corrupt_message

@@ -64,7 +64,8 @@ def test_a_compacted_topic_refuses_records_without_key_and_writes_nothing() -> N
 
 def test_a_large_batch_is_appended_after_it_was_checked_in_a_thread() -> None:
     log = log_with(LogConfig(cleanup_policy=frozenset({"compact"})))
-    batch = build_batch([Record(b"k", b"v", (), NOW_MS)] * (RECORDS_HERE_MAX + 1))
+    records = [Record(b"k", bytes(1100), (), NOW_MS)] * (RECORDS_HERE_MAX + 1)
+    batch = build_batch(records, codec=Codec.LZ4)  # Over 1 MB: large for the native codec too.
     with pytest.raises(NeedsThreadError):
         log.append_as_leader(batch, leader_epoch=0, now_ms=NOW_MS)
     checked = conform_in_thread(batch, log.config, NOW_MS)

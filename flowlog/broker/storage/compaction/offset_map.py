@@ -5,14 +5,17 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from flowlog.records import native
 from flowlog.records.batch import CorruptBatchError, RecordBatchView
 from flowlog.records.compression import decompress
 from flowlog.records.varint import VARLONG_MAX_BYTES, read_varint
 
 LONG_KEY_BYTES: Final = 32
 DIGEST_BYTES: Final = 16
+NATIVE_BYTES_MAX: Final = 2 * 1024 * 1024
+"""The native codec makes an object of each record, so it gets no larger batch."""
 NULL_LENGTH: Final = 1  # -1, zigzag
 SHORT_KEY_LENGTH_MAX: Final = 2 * LONG_KEY_BYTES  # zigzag too
 _DELTA_SIZES: Final = ((0, 64, 2), (64, 8192, 3), (8192, 1 << 20, 4))
@@ -59,6 +62,22 @@ def note_latest(
     for record in walk_records(records, position):
         if record.key is not None:
             latest[record.key] = (base_offset + record.offset_delta) * 2 + record.is_tombstone
+
+
+def _note_natively(batch: RecordBatchView, records: bytes, latest: dict[bytes, int]) -> bool:
+    """As `note_latest`, in half the time or less; False leaves the batch to that."""
+    if native.codec is None or len(records) > NATIVE_BYTES_MAX:
+        return False
+    messages: list[Any] = []
+    try:
+        native.codec.read_messages(batch.encoded, records, "", 0, 0, messages)
+    except ValueError:
+        return False
+    for message in messages:
+        if (key := message.key()) is not None:
+            code = 2 * message.offset() + (message.value() is None)
+            latest[key if len(key) <= LONG_KEY_BYTES else map_key(key)] = code
+    return True
 
 
 def _note_dense(records: bytes, base: int, latest: dict[bytes, int]) -> int:
@@ -174,8 +193,9 @@ class OffsetMap:
     def note(self, batch: RecordBatchView) -> None:
         """Add the keys of a data batch."""
         records = plain_records(batch, self._max_decompressed_bytes)
-        is_dense = batch.record_count == batch.last_offset_delta + 1
-        note_latest(records, batch.base_offset, self._latest, is_dense=is_dense)
+        if not _note_natively(batch, records, self._latest):
+            is_dense = batch.record_count == batch.last_offset_delta + 1
+            note_latest(records, batch.base_offset, self._latest, is_dense=is_dense)
         self.end_offset = batch.next_offset
 
     def skip(self, batch: RecordBatchView) -> None:
