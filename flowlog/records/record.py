@@ -48,7 +48,7 @@ def iter_records(batch: RecordBatchView, *, max_decompressed_bytes: int) -> Iter
     ):  # Compaction leaves a bare header where a producer's last batch was.
         return
     blob = decompress(batch.codec, batch.records_blob, max_bytes=max_decompressed_bytes)
-    if batch.record_count * RECORD_BYTES_MIN > len(blob):
+    if not 0 <= batch.record_count * RECORD_BYTES_MIN <= len(blob):
         raise CorruptBatchError(f"{batch.record_count} records do not fit in {len(blob)} bytes")
     position = 0
     for _ in range(batch.record_count):

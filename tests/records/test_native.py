@@ -19,6 +19,7 @@ from flowlog.records.native import codec
 from flowlog.records.record import Record
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from tests.records.fuzz import check_batch, fuzz, natively_read, run_sanitized
+from tests.records.malformed import GOOD, changed
 from tests.records.test_record_scan import RECORD_LISTS
 
 
@@ -163,3 +164,7 @@ def test_nothing_leaks() -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="it preloads gcc's sanitizer")
 def test_the_sanitizers_find_nothing() -> None:
     assert run_sanitized(["--rounds", "5000"]).returncode == 0
+
+
+def test_both_codecs_refuse_a_negative_record_count_without_a_body() -> None:
+    assert not check_batch(changed(GOOD, b"", record_count=-1))
