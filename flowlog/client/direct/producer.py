@@ -51,6 +51,7 @@ IN_FLIGHT_MAX: Final = 5
 REQUEST_BYTES: Final = 1_000_000
 """A larger batch has a request to itself."""
 STALL_S: Final = 0.5
+WARN_S: Final = 5.0
 TOPIC_WAIT_MS: Final = 30_000
 """A new topic may take so long to reach all brokers."""
 
@@ -193,6 +194,7 @@ class Producer:
     def wait(self, is_done: Callable[[], Any], give_up: GiveUp, call: Call | None = None) -> bool:
         """Pump until `is_done`, which may poll `call`; False if `give_up` ends it. Raises `error`."""
         ask_s, timeout_s = time.monotonic() + STALL_S, 0.0
+        warn_s = ask_s + WARN_S
         while True:
             self.pump(timeout_s)
             if self.error is not None:
@@ -200,7 +202,7 @@ class Producer:
             if is_done():
                 return True
             if time.monotonic() >= ask_s:
-                if call and call.error:
+                if call and call.error and ask_s >= warn_s:
                     log.warning("%s; trying again", call.error, extra=RARELY)
                 if give_up():
                     return False
@@ -408,7 +410,7 @@ class Producer:
                 reason = error or self.brokers.last_error or "no broker responds"
                 text = f"records for {topic}-{partition} were not written in time: {reason}"
                 raise DeliveryError(topic, ClientError(text, code=TIMED_OUT))
-            if error and queue.backoff_s >= STALL_S:
+            if error and now_s >= queue.batches[0].added_s + WARN_S:
                 log.warning("%s; trying again", error, extra=RARELY)
         if any(flight.pending.sent_s < now_s - STALL_S for flight in self._flights):
             self.brokers.refresh()  # A dead machine is silent, and may have a successor already.

@@ -447,10 +447,8 @@ class DirectTransactionalSender(DirectSender):
     def _abort(self, wait_s: float) -> None:
         self._expiring_s = inf
         if self._producer.is_open:
-            try:
+            with suppress(CommitRefusedError, SendError):  # The next transaction tries again.
                 _initialize(self._producer, _until(wait_s))
-            except (CommitRefusedError, SendError) as error:
-                log.warning("the transaction is not aborted yet: %s", error)
 
 
 def _connect(settings: ClientSettings) -> Brokers:
@@ -480,6 +478,7 @@ def _initialize(producer: TransactionalProducer, give_up: GiveUp) -> None:
             raise CommitRefusedError(str(error)) from None
         raise SendError(str(error), is_denial=error.code == NOT_ALLOWED) from None
     reason = producer.brokers.last_error or "its coordinator is not ready"
+    log.warning("cannot initialize transactions yet: %s", reason)
     raise CommitRefusedError(f"no response for {producer.transactional_id}: {reason}")
 
 
