@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 import pytest
 
+from flowlog.records import native
 from tests.conformance.running import served_versions
 from tests.e2e.clients.aio import AioKafkaClient
 from tests.e2e.clients.cache import UnavailableError
@@ -155,6 +156,15 @@ def _leads(admin: Client, topic: str) -> bool:
         return bool(admin.end_offsets(topic))
     except ClientError:
         return False
+
+
+@pytest.fixture
+def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """For the workers of this process and its children; see `on_both_transports`."""
+    if request.param == "direct" and native.codec is None:
+        pytest.skip(native.why_missing)
+    monkeypatch.setenv("FLOWLOG_TRANSPORT", request.param)
+    return str(request.param)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -17,9 +17,11 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
+from flowlog.streams.runtime.direct.group_input import DirectInput
 from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol
 from flowlog.streams.runtime.kafka.group_reader import GroupReader
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
+from tests.e2e.transports import DIRECT, on_both_transports
 from tests.e2e.waiting import wait_until
 
 WINDOWS = 25
@@ -67,6 +69,7 @@ def is_evicted(caplog: pytest.LogCaptureFixture) -> bool:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.thorough
+@on_both_transports()
 def test_the_worker_stays_in_its_group_and_calls_the_step_once_for_each_window(
     flowlog_broker: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_async: bool
 ) -> None:
@@ -79,13 +82,15 @@ def test_the_worker_stays_in_its_group_and_calls_the_step_once_for_each_window(
 
 
 @pytest.mark.thorough
+@on_both_transports()
 def test_control_without_its_keep_alive_the_worker_is_evicted(
     flowlog_broker: Any,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(GroupReader, "keep_alive", lambda _: None)
+    for kind in GroupReader, DirectInput:
+        monkeypatch.setattr(kind, "keep_alive", lambda _: None)
     billing = Billing(flowlog_broker.bootstrap, tmp_path)
     with billing.worker("first") as running:
         billing.close_windows(WINDOWS)
@@ -95,6 +100,7 @@ def test_control_without_its_keep_alive_the_worker_is_evicted(
 
 @pytest.mark.parametrize("protocol", ["consumer", "classic"])
 @pytest.mark.thorough
+@on_both_transports()
 def test_a_rebalance_ends_the_batch_before_it_would_evict_the_worker(
     flowlog_broker: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture, protocol: str
 ) -> None:
@@ -131,6 +137,7 @@ def test_a_keep_alive_while_partitions_are_revoked_does_not_abort_the_process(
 
 
 @pytest.mark.thorough
+@on_both_transports(slow=DIRECT)
 def test_a_single_call_that_outlasts_the_poll_interval_is_redone_with_more_time(
     flowlog_broker: Any, tmp_path: Path
 ) -> None:
@@ -152,6 +159,7 @@ def test_a_single_call_that_outlasts_the_poll_interval_is_redone_with_more_time(
 
 
 @pytest.mark.thorough
+@on_both_transports(slow=DIRECT)
 def test_a_call_that_hangs_holds_up_neither_other_partitions_nor_the_shutdown(
     flowlog_broker: Any, tmp_path: Path
 ) -> None:

@@ -26,6 +26,7 @@ from tests.e2e.streams_chaos.rounds import (
     send_customers,
     wait_until_at_work,
 )
+from tests.e2e.transports import DIRECT, on_both_transports
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
@@ -41,6 +42,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 @pytest.mark.thorough
+@on_both_transports()
 def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:
@@ -51,6 +53,7 @@ def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
 
 
 @pytest.mark.thorough
+@on_both_transports(slow=DIRECT)
 def test_a_worker_that_dies_within_a_commit_changes_nothing(
     broker: BrokerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

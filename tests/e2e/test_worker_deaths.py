@@ -22,6 +22,7 @@ from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER
+from tests.e2e.transports import DIRECT, on_both_transports
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
@@ -29,7 +30,7 @@ APP = """
 import os, signal
 from pathlib import Path
 import flowlog as fl
-from flowlog.streams.runtime.kafka.sender import KafkaSender, TransactionalSender
+from tests.e2e.sender_traps import SEND_OFFSETS, wrap
 
 app = fl.App("{name}", partitions=1, processing="{processing}")
 numbers = app.topic("{name}-in", value=int)
@@ -41,20 +42,16 @@ def sums(total: int, number: int) -> int:
     seen.append(number)
     return total + number
 
-def trapped(commit_offsets):
-    def commit_or_die(sender, *arguments):
-        if not (seen and trap.exists()):
-            seen.clear()
-            return commit_offsets(sender, *arguments)
-        if trap.read_text() == "committed":
-            commit_offsets(sender, *arguments)
-        trap.with_name("producer").write_text(sender.transactional_id)
-        trap.unlink()
-        os.kill(os.getpid(), signal.SIGKILL)
-    return commit_or_die
-
-KafkaSender._commit_offsets = trapped(KafkaSender._commit_offsets)
-TransactionalSender._send_offsets = trapped(TransactionalSender._send_offsets)
+@wrap(*SEND_OFFSETS)
+def commit_or_die(commit_offsets, sender, *arguments):
+    if not (seen and trap.exists()):
+        seen.clear()
+        return commit_offsets(sender, *arguments)
+    if trap.read_text() == "committed":
+        commit_offsets(sender, *arguments)
+    trap.with_name("producer").write_text(sender.transactional_id)
+    trap.unlink()
+    os.kill(os.getpid(), signal.SIGKILL)
 """
 WORKER = {"session.timeout.ms": "3000", "heartbeat.interval.ms": "500", "linger.ms": "5000"}
 """With such a linger, only a flush sends the results."""
@@ -99,6 +96,7 @@ class Sums:
 
 
 @pytest.mark.thorough
+@on_both_transports(slow=DIRECT)
 def test_compaction_keeps_the_committed_value_of_a_worker_that_died_after_its_flush(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -127,6 +125,7 @@ def test_compaction_keeps_the_committed_value_of_a_worker_that_died_after_its_fl
 
 
 @pytest.mark.thorough
+@on_both_transports()
 def test_at_least_once_loses_nothing_when_its_worker_is_killed(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -146,6 +145,7 @@ def test_at_least_once_loses_nothing_when_its_worker_is_killed(
 
 
 @pytest.mark.thorough
+@on_both_transports()
 def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
     bootstrap: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

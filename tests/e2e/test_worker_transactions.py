@@ -15,6 +15,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import end_offsets, last_stable_offsets, partitions_of
 from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import producing, read_committed
+from tests.e2e.transports import on_both_transports
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.own_broker import flowlog_broker as flowlog_broker
@@ -23,11 +24,11 @@ APP = """
 import os, signal
 from pathlib import Path
 import flowlog as fl
-from flowlog.streams.runtime.kafka.sender import TransactionalSender
+from tests.e2e.sender_traps import COMMIT_TRANSACTION, flush, wrap
 
 app = fl.App("{name}", partitions=2)
 numbers = app.topic("{name}-in", value=int, partitions={partitions})
-trap, commit, seen = Path(__file__).with_name("trap"), TransactionalSender.commit, []
+trap, seen = Path(__file__).with_name("trap"), []
 
 @app.stream(numbers.by(lambda n: n % 2, name="parity", partitions=2), to="{name}-out")
 def count(number: int, state: fl.State[int]) -> int:
@@ -35,15 +36,14 @@ def count(number: int, state: fl.State[int]) -> int:
     state.value = (state.value or 0) + 1
     return state.value
 
-def stop_before_commit(sender, *arguments):
+@wrap(*COMMIT_TRANSACTION)
+def stop_before_commit(commit, sender, *arguments):
     if seen and trap.exists():
-        sender._producer.flush()
+        flush(sender)
         trap.unlink()
         os.kill(os.getpid(), signal.SIGSTOP)
     seen.clear()
     return commit(sender, *arguments)
-
-TransactionalSender.commit = stop_before_commit
 """
 ROUND = 200
 
@@ -52,6 +52,7 @@ ROUND = 200
     ("wakes", "partitions"), [(False, 100), (True, 2)], ids=["killed, 100 partitions", "stalled"]
 )
 @pytest.mark.thorough
+@on_both_transports()
 def test_an_open_transaction_of_a_lost_worker_is_aborted(
     flowlog_broker: Any, tmp_path: Path, wakes: bool, partitions: int
 ) -> None:

@@ -8,39 +8,33 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from flowlog.streams.runtime.kafka import transport
-from flowlog.streams.runtime.kafka.sender import TransactionalSender, to_client
+from tests.e2e.sender_traps import COMMIT_TRANSACTION, SEND, flush, wrap
 from tests.e2e.streams_chaos.app import app, sales
 
 __all__ = ["app"]
 
 POINT = os.environ["CHAOS_DIES"]
+topics: set[str] = set()
 
 
-class DyingSender(TransactionalSender):
-    """Dies at the point."""
-
-    _has_sales = False
-
-    def send(self, topic: str, rows: Sequence[Any], partition: int = -1) -> Sequence[Any]:
-        self._has_sales = self._has_sales or topic == sales.name
-        return super().send(topic, rows, partition)
-
-    def commit(self, offsets: Sequence[Any], reader: Any, give_up: Any) -> bool:
-        if self._has_sales and POINT != "committed":
-            self._producer.flush(10)
-            if POINT == "offsets":
-                self._producer.send_offsets_to_transaction(
-                    to_client(offsets), reader.membership, 10
-                )
-            os.kill(os.getpid(), signal.SIGKILL)
-        is_done = super().commit(offsets, reader, give_up)
-        if self._has_sales:
-            os.kill(os.getpid(), signal.SIGKILL)
-        return is_done
+@wrap(*SEND)
+def note_topic(send: Callable[..., Any], sender: Any, topic: str, *rest: Any) -> Any:
+    topics.add(topic)
+    return send(sender, topic, *rest)
 
 
-transport.TransactionalSender = DyingSender  # type: ignore[misc]
+@wrap(*COMMIT_TRANSACTION)
+def commit_and_die(
+    commit: Callable[..., bool], sender: Any, offsets: Sequence[Any], member: Any, give_up: Any
+) -> bool:
+    if sales.name not in topics:
+        return commit(sender, offsets, member, give_up)
+    if POINT == "committed":
+        commit(sender, offsets, member, give_up)
+    else:
+        flush(sender, offsets if POINT == "offsets" else (), member)
+    os.kill(os.getpid(), signal.SIGKILL)
+    raise AssertionError("it is still alive")

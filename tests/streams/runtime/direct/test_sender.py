@@ -55,7 +55,7 @@ HEARTBEAT = 68
 PATIENCE_S = 120
 BROKERS = [
     pytest.param("flowlog_broker", marks=pytest.mark.thorough),
-    pytest.param("kafka", marks=pytest.mark.kafka),
+    pytest.param("kafka", marks=[pytest.mark.kafka, pytest.mark.slow]),
 ]
 on_both = pytest.mark.parametrize("site", BROKERS, indirect=True)
 thorough = pytest.mark.thorough
