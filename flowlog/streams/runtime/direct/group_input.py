@@ -204,7 +204,8 @@ class DirectInput(ClusterInput):
         match change:
             case Assign(parts, identity):
                 self.membership = identity
-                self._take_partitions(parts)
+                if parts or not self.is_incremental:  # Else they are yet to come: it is not ready.
+                    self._take_partitions(parts)
             case Revoke(parts):
                 self.is_assigned = self.is_incremental
                 try:
