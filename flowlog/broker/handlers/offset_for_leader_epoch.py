@@ -2,6 +2,7 @@
 
 Versions 2-4. v3 adds the replica id, v4 flexible encoding. An epoch that this log never had is
 answered with epoch -1 and offset -1. For replica id -3, a follower returns its log end offset.
+For a broker that is no longer a replica, and holds its old one, an epoch ends at the first damage.
 Source: OffsetForLeaderEpochRequest.json in apache/kafka.
 """
 
@@ -29,7 +30,7 @@ def handle(request: Any, context: RequestContext) -> Any:
                 partitions=tuple(
                     _replica_end_offset(topic.topic, query, context)
                     if request.replica_id == ANY_REPLICA
-                    else _end_offset(topic.topic, query, context)
+                    else _end_offset(topic.topic, query, request.replica_id, context)
                     for query in topic.partitions
                 ),
             )
@@ -38,7 +39,7 @@ def handle(request: Any, context: RequestContext) -> Any:
     )
 
 
-def _end_offset(topic: str, query: Any, context: RequestContext) -> Any:
+def _end_offset(topic: str, query: Any, replica_id: int, context: RequestContext) -> Any:
     row = messages.offset_for_leader_epoch.EpochEndOffset(
         partition=query.partition, leader_epoch=-1, end_offset=-1
     )
@@ -48,7 +49,12 @@ def _end_offset(topic: str, query: Any, context: RequestContext) -> Any:
     except KafkaError as error:
         row.error_code = error.error_code
         return row
-    row.leader_epoch, row.end_offset = partition.end_offset_for(query.leader_epoch)
+    is_follower = partition.replicas is not None and partition.replicas.has(replica_id)
+    # A follower or a consumer would take an earlier end for a truncation.
+    end_for = (
+        partition.end_offset_for if is_follower or replica_id < 0 else partition.intact_end_for
+    )
+    row.leader_epoch, row.end_offset = end_for(query.leader_epoch)
     return row
 
 

@@ -127,9 +127,9 @@ class HeldLogs:
     async def _end_of_epoch(
         self, topic: str, partition: PartitionImage, epoch: int
     ) -> tuple[int, int]:
-        """As `Partition.end_offset_for`, at the leader. Raises KafkaError or PeerError."""
+        """As `Partition.intact_end_for`, at the leader. Raises KafkaError or PeerError."""
         if partition.leader == self._node_id:
-            return self._partitions.find(topic, partition.index).end_offset_for(epoch)
+            return self._partitions.find(topic, partition.index).intact_end_for(epoch)
         address = self._address_of(partition.leader)
         if address is None:
             raise PeerError(f"broker {partition.leader} has no address")

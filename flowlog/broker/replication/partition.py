@@ -219,6 +219,13 @@ class Partition:
             return leader_epoch, self.log.log_end_offset
         return self.log.epochs.end_offset_for(leader_epoch, self.log.log_end_offset)
 
+    def intact_end_for(self, leader_epoch: int) -> tuple[int, int]:
+        """As `end_offset_for`, but only up to the first damage: the asker deletes its own copy."""
+        epoch, end_offset = self.end_offset_for(leader_epoch)
+        damaged = (one for segment in self.log.segments for one in segment.damaged)
+        starts = (one.start_offset for one in damaged if one.end_offset > self.log.log_start_offset)
+        return epoch, min(end_offset, next(starts, end_offset))
+
     def append(
         self,
         batches: Buffer,

@@ -179,6 +179,19 @@ def a_damaged_replica_trusts_one_that_lost_its_disk() -> None:
         expect(site, {4: [2]})
 
 
+def a_partition_moves_to_a_replica_that_is_then_damaged() -> None:
+    with site_of(5, ONE_IS_ENOUGH) as site:
+        [source], target = started(site, 4), site.brokers[4]
+        site.write()
+        site.write()
+        reassign(site, (5,))
+        site.wait(lambda: partition_of(site).replicas == (5,), "move")
+        source.kill()  # It has not asked the new leader yet.
+        damage_second_batch(target)
+        site.start(target)
+        expect(site, {4: [1, 2]})
+
+
 def use_epochs_twice(site: Site) -> SimulatedBroker:
     """Broker 3 starts from a snapshot, with 2, which was away. Returns 1, which has records 1 and 2."""
     third, first, second = started(site, 3, 1, 2)
@@ -265,6 +278,7 @@ LOSSES: Final = (
     an_unclean_election,
     a_move_is_cancelled_as_its_source_dies,
     a_damaged_replica_trusts_one_that_lost_its_disk,
+    a_partition_moves_to_a_replica_that_is_then_damaged,
     the_metadata_goes_back_and_arrives_as_a_snapshot,
     the_metadata_goes_back_within_one_epoch,
 )
