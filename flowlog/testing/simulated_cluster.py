@@ -49,7 +49,8 @@ class SimulatedBroker:
         self.exit_error: BaseException | None = None
         self._world = world
         own = {"node.id": str(node_id), "listeners": f"PLAINTEXT://{self.host}:{PORT}"}
-        self._config = BrokerConfig.from_properties({**properties, **own})
+        self.properties = {**properties, **own}
+        """The settings of its next start."""
         self._server: server.BrokerServer | None = None
         self._stop_requested = asyncio.Event()
 
@@ -64,7 +65,7 @@ class SimulatedBroker:
         self.files = self.files.after_kill()
         self.files.now_ms = self.process.now_ms()
         self._server, self.exit_error, self._stop_requested = None, None, asyncio.Event()
-        self.process.create_task(self._serve())
+        self.process.create_task(self._serve(BrokerConfig.from_properties(self.properties)))
 
     def request_stop(self) -> None:
         self._stop_requested.set()
@@ -102,8 +103,8 @@ class SimulatedBroker:
             else:
                 replace_file(self.files, path, content)
 
-    async def _serve(self) -> None:
-        self._server = server.BrokerServer(self._config, clock=self.process, files=self.files)
+    async def _serve(self, config: BrokerConfig) -> None:
+        self._server = server.BrokerServer(config, clock=self.process, files=self.files)
         try:
             async with self._server:
                 self.is_ready = True
@@ -115,10 +116,10 @@ class SimulatedBroker:
 
 @contextmanager
 def simulated_cluster(
-    world: World, properties: Mapping[str, str], *, count: int = 3
+    world: World, properties: Mapping[str, str], *, count: int = 3, voter_count: int = 3
 ) -> Iterator[list[SimulatedBroker]]:
-    """Brokers that are not started yet; the first three vote. Closes the world at the end."""
-    voters = ",".join(f"{node}@broker{node}:{PORT}" for node in (1, 2, 3))
+    """Brokers that are not started yet; the first ones vote. Closes the world at the end."""
+    voters = ",".join(f"{node}@broker{node}:{PORT}" for node in range(1, voter_count + 1))
     fixed = {"controller.quorum.voters": voters, "log.dirs": DATA, "log.cleaner.enable": "false"}
     with ExitStack() as stack:
         for target, name, value in _replacements(world):

@@ -90,6 +90,8 @@ class Process(asyncio.BaseEventLoop):
         self._tasks: dict[asyncio.Task[Any], None] = {}
         world.hosts[host] = self
         world.processes.append(self)
+        self.ip_address = f"192.0.2.{list(world.hosts).index(host) + 1}"
+        """As its peers see it. Brokers pass that on to the controller."""
 
     def kill(self) -> None:
         """No more of its code runs until `close`."""
@@ -222,8 +224,8 @@ class Socket(asyncio.Transport):
         return self._protocol
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        end = {"sockname": self, "peername": self.peer}.get(name)
-        return (end._process.host, 9092) if end else default
+        ends = {"sockname": self._process.host, "peername": self.peer._process.ip_address}
+        return (ends[name], 9092) if name in ends else default
 
     def is_closing(self) -> bool:
         return self._is_closed

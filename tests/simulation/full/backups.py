@@ -38,7 +38,7 @@ class Site:
         self.world, self.brokers = world, brokers
         self._replicas: tuple[int, ...] = ()
         self._acknowledged: list[bytes] = []
-        self._clients = Process(world, "127.0.0.9")  # Brokers pass on a client's IP address.
+        self._clients = Process(world, "clients")
 
     def wait(self, is_done: Callable[[], object], what: str) -> None:
         self.world.run(DEADLINE_S, until=is_done)

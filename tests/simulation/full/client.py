@@ -69,7 +69,7 @@ class Client:
 
         async def send_again() -> None:
             await asyncio.sleep(random.uniform(0, 3))
-            address = _address(self._routes.get(target, 1))
+            address = address_of(self._routes.get(target, 1))
             with closing(Peer(address, "duplicate")) as peer, suppress(PeerError):
                 await peer.call(*api, request, timeout_s=TIMEOUT_S)
 
@@ -92,8 +92,8 @@ class Client:
         return node_id
 
     async def _send(self, node_id: int, api: Api, request: Any) -> Any:
-        return await self._peers.at(_address(node_id)).call(*api, request, timeout_s=TIMEOUT_S)
+        return await self._peers.at(address_of(node_id)).call(*api, request, timeout_s=TIMEOUT_S)
 
 
-def _address(node_id: int) -> Address:
+def address_of(node_id: int) -> Address:
     return Address(f"broker{node_id}", PORT)

@@ -40,7 +40,7 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> int:
     if world.random.random() < 0.5:
         properties["metadata.log.max.record.bytes.between.snapshots"] = "4096"
     with (
-        _logs_of(world, is_verbose=is_verbose),
+        logs_of(world, is_verbose=is_verbose),
         simulated_cluster(world, properties, count=world.random.choice((3, 3, 4))) as brokers,
     ):
         Scenario(world, brokers, syncs=syncs).run()
@@ -59,7 +59,7 @@ class Scenario:
         """The processes that may exit with an error."""
         self._invariants = Invariants()
         self._workload = Workload(self._node_ids)
-        self._clients = Process(world, "127.0.0.9")  # Brokers pass on a client's IP address.
+        self._clients = Process(world, "clients")
 
     def run(self) -> None:
         self._wait(lambda: all(broker.is_ready for broker in self._brokers), "start")
@@ -205,7 +205,7 @@ class Scenario:
 
 
 @contextmanager
-def _logs_of(world: World, *, is_verbose: bool) -> Iterator[None]:
+def logs_of(world: World, *, is_verbose: bool) -> Iterator[None]:
     """A logged traceback is a failure."""
 
     class Handler(logging.Handler):

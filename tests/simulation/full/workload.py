@@ -198,7 +198,7 @@ class Workload:
     async def _read(self, partition: int) -> None:
         client, offset = Client(self._node_ids), 0
         while await self._pause():
-            records, offset = await _fetch_committed(client, partition, offset)
+            records, offset = await fetch_committed(client, partition, offset)
             self._note_seen(records)
 
     def _note_seen(self, records: dict[Place, int]) -> None:
@@ -213,7 +213,7 @@ class Workload:
             await _write(client, await _init_producer(client, None), partition, last)
             offset = 0
             while last not in log.values():  # Never ends behind a hanging transaction.
-                records, offset = await _fetch_committed(client, partition, offset)
+                records, offset = await fetch_committed(client, partition, offset)
                 log |= records
                 await asyncio.sleep(0.1)
         self._note_seen(log)
@@ -300,7 +300,7 @@ def _first_row(response: Any) -> Any:
     return response.topics[0].partitions[0]
 
 
-async def _fetch_committed(
+async def fetch_committed(
     client: Client, partition: int, offset: int
 ) -> tuple[dict[Place, int], int]:
     """The records that a read_committed consumer gets from one fetch, and its next offset."""

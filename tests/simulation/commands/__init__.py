@@ -1,0 +1,1 @@
+"""Whole brokers under faults and an operator's commands."""
