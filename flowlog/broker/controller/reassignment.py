@@ -89,7 +89,11 @@ def _needed_replicas(
     if not isr_count or partition.leader == NO_LEADER:
         # The others are down and their disks may be lost, so even a partial copy counts.
         return {*partition.isr, *(node for node in partition.replicas if node in image.brokers)}
-    return {*partition.isr, *partition.elr} if isr_count < min_isr else set()
+    if isr_count >= min_isr:
+        return set()
+    # A crash, or a new minimum, takes a replica out of the ELR although it may have every record.
+    last_known = (node for node in partition.last_known_elr if node in image.brokers)
+    return {*partition.isr, *partition.elr, *last_known}
 
 
 def is_moving(partition: PartitionImage) -> bool:

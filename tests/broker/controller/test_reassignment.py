@@ -15,6 +15,7 @@ from flowlog.broker.controller.image import NO_LEADER, MetadataImage, PartitionI
 from flowlog.broker.controller.leadership import (
     IsrRequest,
     can_lead,
+    clear_elr,
     decide_isr,
     finish_moves,
     give_up_absent_replicas,
@@ -97,6 +98,22 @@ def test_a_cancel_leaves_records_the_copies_that_their_acknowledgement_needed() 
     report(image, 1, 3)
     with pytest.raises(KafkaError, match="would drop broker 3"):
         move(image, None)
+
+
+def test_a_cancel_keeps_a_complete_copy_that_is_no_longer_eligible_until_it_is_unregistered() -> (
+    None
+):
+    image = cluster(replicas=(1, 2), min_isr=2)
+    move(image, (2, 3))
+    report(image, 1, 3)
+    apply(image, fence(image, 3))
+    apply(image, clear_elr(image, "t", "3"))
+    assert (partition(image).elr, partition(image).last_known_elr) == ((), (3,))
+    with pytest.raises(KafkaError, match="would drop broker 3"):
+        move(image, None)
+    apply(image, decide_unregistration(image, node_id=3))
+    move(image, None)
+    assert partition(image).replicas == (2, 1)
 
 
 def test_a_move_ends_when_its_target_is_elected() -> None:
