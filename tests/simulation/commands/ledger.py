@@ -48,6 +48,8 @@ class Sent:
     """Once it is acknowledged."""
     losses: dict[int, Loss] = field(default_factory=dict)
     """By broker, since the record last had its copies."""
+    is_given_up: bool = False
+    """Whether the operator has confirmed an empty folder that caused one of them."""
 
 
 @dataclass
@@ -71,8 +73,6 @@ class Ledger:
         """By the record's number."""
         self.deletions: list[Permit] = []
         self.unclean_elections: list[Permit] = []
-        self.unconfirmed: set[int] = set()
-        """The brokers on an empty folder that nobody was asked about."""
         self.partitions: list[PartitionImage] = []
         """As in the newest metadata that any broker has seen."""
         self.registered: set[int] = set()
@@ -116,6 +116,10 @@ class Ledger:
                 sent.losses[node_id] = loss
         for replicas in self._when_offline.values():
             replicas.get(node_id, set()).difference_update(numbers)
+
+    def confirm_empty_folder(self, node_id: int) -> None:
+        for sent in self.sent:
+            sent.is_given_up |= node_id in sent.losses
 
     def watch(self, node: Node | None) -> None:
         """After every pass of a broker's event loop."""
@@ -163,6 +167,7 @@ class Ledger:
             lacking = {n for n in one.replicas if number not in held.get(n, ())}
             if len(one.isr) >= sent.copy_count and lacking.isdisjoint(one.isr):
                 sent.losses = {n: loss for n, loss in sent.losses.items() if n in lacking}
+                sent.is_given_up &= bool(sent.losses)
 
     # The rules
 
@@ -197,7 +202,7 @@ class Ledger:
         # The controller saw each loss, so it had to turn to the other replicas, or to ask.
         if any(number in had for had in self._when_offline.get(sent.partition, {}).values()):
             return False
-        return len(sent.losses) > 1 or self.unconfirmed.isdisjoint(sent.losses)
+        return len(sent.losses) > 1 or sent.is_given_up
 
     def _is_deleted(self, number: int) -> bool:
         return any(permit.covers(number, self.sent[number]) for permit in self.deletions)

@@ -55,13 +55,13 @@ class Machines:
         if error is not None:
             if not (isinstance(error, ConfigError) and REFUSAL in str(error)):
                 raise error
-            self._ledger.unconfirmed.discard(node_id)
             if node_id in self._unmounted and self._random.random() < 0.3:
                 logger.info("broker %d gets its disk back", node_id)
                 with self._ledger.changing_disk(broker, Loss.WENT_BACK):
                     broker.files = self._unmounted.pop(node_id)
             else:
                 broker.properties[ANEW] = "true"
+                self._ledger.confirm_empty_folder(node_id)
         logger.info("broker %d starts%s", node_id, " anew" if ANEW in broker.properties else "")
         broker.start()
         broker.process.after_step = lambda: self._watch(broker)
@@ -181,7 +181,6 @@ class Machines:
             with self._ledger.changing_disk(broker, Loss.EMPTIED):
                 broker.lose_disk()
             self._earlier.pop(broker.node_id, None)
-            self._ledger.unconfirmed.add(broker.node_id)
             broker.exit_error = None
             broker.properties.pop(ANEW, None)
             if self._clients.has_changed_voters:  # As the guide says: with --join.
