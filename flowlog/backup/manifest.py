@@ -1,7 +1,8 @@
 """The stored format of backups; docs/operating/backup.md describes it for users.
 
     flowlog-backup.json     `Identity`: whose backups these are
-    backups/00000001.json   a `Manifest`, written last; the backup exists from then on
+    backups/00000001.json   a `Manifest`, written after its files; the backup exists from then on
+    00000001.newest         written after that, so that a lost manifest is noticed
     data/NAME.log           whole record batches of one partition, as the broker stores them
     data/NAME.checkpoint    the cluster's metadata, as a snapshot of Kafka's
 
@@ -108,6 +109,11 @@ class _Envelope(msgspec.Struct):
 
 def manifest_path(number: int) -> str:
     return f"{MANIFESTS}/{number:08d}.json"
+
+
+def newest_path(number: int) -> str:
+    """At the top, and first by name: tools that copy a target take it before the other files."""
+    return f"{number:08d}.newest"
 
 
 def encode(document: Identity | Manifest) -> bytes:

@@ -176,6 +176,7 @@ async def _write_logs(
             first_offset = min([copy.start_offset, *(one.start_offset for one in copy.pieces[:1])])
             if first_offset:
                 log.truncate_fully_and_start_at(first_offset)
+            log.append_times.late_below = copy.end_offset
             for piece in copy.pieces:
                 _append_piece(log, target, piece, progress, node.clock.now_ms())
                 await anyio.lowlevel.checkpoint()  # Ctrl-C

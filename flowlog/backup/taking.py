@@ -98,6 +98,12 @@ class _Backup:
         self._discard(self._copying.written - {file.name for file in manifest.files()})
         self._target.check_present(manifest)
         self._target.store.publish(manifest_path(manifest.number), encode(manifest))
+        try:
+            self._target.mark_newest(manifest.number)
+        except FlowlogError as error:
+            self._notice(
+                f"backup {manifest.number} is whole, but may not be marked as the newest: {error}"
+            )
         for change in changes(last, manifest) if last else ():
             self._notice(change)
         return Taken(manifest, cut.paused_s)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,7 +19,9 @@ from .manifest import DATA, DATA_NAME, IDENTITY, MANIFESTS, File, Identity, Mani
 from .store import LOCK, TEMPORARY, Store
 
 LOCK_CHECK_S: Final = 5.0
+HINT_FOLDERS_MAX: Final = 20
 _MANIFEST_NAME: Final = re.compile(r"([0-9]{8})\.json")
+_NEWEST_NAME: Final = re.compile(r"([0-9]{8})\.newest")
 _BEFORE_THE_FIRST: Final = {LOCK, IDENTITY + TEMPORARY, "lost+found"}
 
 
@@ -47,19 +49,39 @@ class Target:
         self.store = store
 
     def numbers(self) -> list[int]:
-        """The finished backups, oldest first."""
-        names = map(_MANIFEST_NAME.fullmatch, self.store.sizes(MANIFESTS))
-        return sorted(int(name[1]) for name in names if name)
+        """The finished backups, oldest first. The newest counts even if its manifest is lost."""
+        marked = self._marked()[-1:]
+        found = _numbers_in(self.store.sizes(MANIFESTS), _MANIFEST_NAME)
+        return found + marked if marked > found[-1:] else found
+
+    def _marked(self) -> list[int]:
+        """An interrupted backup, or a copy that deletes nothing, leaves older marks."""
+        return _numbers_in(self.store.sizes(""), _NEWEST_NAME)
 
     def existing_numbers(self) -> list[int]:
         """As `numbers`. Raises FlowlogError BACKUP_NOT_FOUND if there is none."""
         if numbers := self.numbers():
             return numbers
-        is_begun = IDENTITY in self.store.sizes("")
-        what = (
-            "only an unfinished backup, which runs or was interrupted" if is_begun else "no backup"
+        if IDENTITY not in self.store.sizes(""):
+            raise self._no_target()
+        raise FlowlogError(
+            f"{self.store.name} has only an unfinished backup, which runs or was interrupted",
+            code="BACKUP_NOT_FOUND",
         )
-        raise FlowlogError(f"{self.store.name} has {what}", code="BACKUP_NOT_FOUND")
+
+    def _no_target(self) -> FlowlogError:
+        below = []
+        for name in sorted(self.store.sizes(""))[:HINT_FOLDERS_MAX]:
+            with suppress(FlowlogError):  # It is a file, or not ours to read.
+                if IDENTITY in self.store.sizes(name):
+                    below.append(self._shown(name))
+        return FlowlogError(
+            f"{self.store.name} has no backup",
+            code="BACKUP_NOT_FOUND",
+            hint=f"did you mean {' or '.join(below)}?"
+            if below
+            else f"name the folder or prefix that has {IDENTITY}",
+        )
 
     def manifest(self, number: int | None = None) -> Manifest:
         """A backup, by default the newest. Raises FlowlogError: it is missing or damaged."""
@@ -68,6 +90,11 @@ class Target:
         try:
             found = formats.decode(b"".join(self.store.read(path)), Manifest, self._shown(path))
         except FileNotFoundError:
+            numbers = self.numbers()
+            if numbers[-1:] == [number]:
+                raise self._lost_newest(numbers) from None
+            if not numbers and IDENTITY not in self.store.sizes(""):
+                raise self._no_target() from None
             raise FlowlogError(
                 f"{self.store.name} has no backup {number}",
                 code="BACKUP_NOT_FOUND",
@@ -76,6 +103,18 @@ class Target:
         if found.number != number:
             raise DamagedError(self._shown(path), f"describes backup {found.number}")
         return found
+
+    def _lost_newest(self, numbers: list[int]) -> DamagedError:
+        *older, number = numbers
+        error = DamagedError(
+            self._shown(manifest_path(number)),
+            f"is missing, although backup {number} was finished: it was deleted, or this is an"
+            " unfinished copy of the target",
+        )
+        error.hint = "finish the copy, or take a new backup"
+        if older:
+            error.hint += f"; `flowlog restore --backup {older[-1]}` restores older data"
+        return error
 
     def read(self, file: File) -> Iterator[bytes]:
         """A file in chunks. Raises DamagedError, for a wrong checksum after the last chunk."""
@@ -143,6 +182,12 @@ class Target:
                 )
             yield
 
+    def mark_newest(self, number: int) -> None:
+        """Call it after the manifest is published: an unfinished backup must leave no mark."""
+        older = self._marked()
+        self.store.publish(formats.newest_path(number), b"%d\n" % number)
+        self._delete([formats.newest_path(one) for one in older if one < number])
+
     def prune(self, keep: int, progress: Progress, *, apply: bool) -> Pruned:
         """Remove all but the newest `keep` backups, and what unfinished ones have left.
 
@@ -151,7 +196,7 @@ class Target:
         """
         assert keep > 0, keep
         if IDENTITY not in self.store.sizes(""):
-            raise FlowlogError(f"{self.store.name} has no backup", code="BACKUP_NOT_FOUND")
+            raise self._no_target()
         with self.store.locked():
             numbers = self.numbers()
             old, kept = numbers[:-keep], numbers[-keep:]
@@ -181,3 +226,7 @@ class Target:
 
     def _shown(self, path: str) -> str:
         return f"{self.store.name}/{path}"
+
+
+def _numbers_in(names: Iterable[str], pattern: re.Pattern[str]) -> list[int]:
+    return sorted(int(found[1]) for found in map(pattern.fullmatch, names) if found)

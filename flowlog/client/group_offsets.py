@@ -101,7 +101,7 @@ def lag_notes(lags: Collection[PartitionLag]) -> list[str]:
     if bounded := sorted({lag.partition.topic for lag in lags if lag.is_lower_bound}):
         notes.append(
             f"records in {', '.join(bounded)} may have waited longer: the broker has lost"
-            " their append times in a crash or an upgrade, or copied them late"
+            " their append times in a crash, a restore or an upgrade, or copied them late"
         )
     return notes
 

@@ -115,6 +115,70 @@ def test_an_interrupted_backup_is_invisible_and_harms_no_other(
     assert site.target.verify(good, Progress()) == []
 
 
+def test_a_lost_newest_manifest_is_refused_unless_an_older_backup_is_named(
+    site: Site, capsys: Capture
+) -> None:
+    site.back_up()
+    site.send("events", numbered(10, 20))
+    site.back_up()
+    (site.place / formats.manifest_path(2)).unlink()
+    files = site.target.store.sizes("data")
+    restoring = ["restore", str(site.place), "--data-dir", str(site.folder / "new")]
+
+    for words in (
+        restoring,
+        ["backups", "list", site.place],
+        ["backups", "verify", site.place],
+        ["backups", "verify", site.place, "--all"],
+        ["backups", "prune", site.place, "--keep", 1, "--apply"],
+    ):
+        assert "00000002.json is missing, although backup 2" in failure(capsys, *words)
+    assert site.target.store.sizes("data") == files
+    assert "--backup 1" in failure(capsys, *restoring)
+    assert main([*restoring, "--backup", "1"]) == 0
+
+    assert site.back_up().number == 3
+    assert site.was_told("00000002.json is missing")
+    assert main(["backups", "verify", str(site.place), "--all"]) == 0
+    assert [path.name for path in site.place.glob("*.newest")] == ["00000003.newest"]
+
+
+def test_a_backup_that_ends_before_its_mark_is_the_newest(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise FlowlogError("no room")
+
+    site.back_up()
+    monkeypatch.setattr(site.target, "mark_newest", fail)
+    unmarked = site.back_up()
+
+    assert site.was_told("no room")
+    assert site.target.manifest() == unmarked
+    site.target.prune(1, Progress(), apply=True)
+    assert site.target.numbers() == [2]
+
+
+def test_the_folder_above_a_target_gets_a_hint(site: Site, capsys: Capture) -> None:
+    site.back_up()
+    (site.folder / "notes.txt").touch()
+    for words in (["list"], ["prune", "--keep", "1"]):
+        assert f"did you mean {site.place}?" in failure(capsys, "backups", *words, site.folder)
+
+
+def test_the_lag_of_restored_records_is_a_lower_bound(site: Site, capsys: Capture) -> None:
+    def notes(bootstrap: str) -> str:
+        capsys.readouterr()
+        assert main(["groups", "lag", "readers", "-b", bootstrap]) == 0
+        return capsys.readouterr().err
+
+    site.run("groups", "reset", "readers", "-t", "events", "--to", "4", "--execute")
+    site.back_up()
+    assert "may have waited longer" not in notes(site.bootstrap)
+    with site.restored() as bootstrap:
+        assert "may have waited longer" in notes(bootstrap)
+
+
 def test_a_second_writer_is_refused(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:

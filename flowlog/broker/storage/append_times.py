@@ -36,7 +36,7 @@ class AppendTimes:
         self.tick = -1
         """`now_ms >> TICK_BITS` of the last sample. Appends in the same tick need no `note`."""
         self.late_below = 0
-        """For a follower: its leader committed these offsets without it, at an unknown time."""
+        """These offsets come from a leader or a backup, and were committed at an unknown time."""
         self._thin_at = THIN_AFTER
 
     def note(self, offset: int, now_ms: int) -> None:
