@@ -178,6 +178,11 @@ def _describe_replication(config: BrokerConfig) -> str:
     """Describe the replication and durability of records, for the `ready` line."""
     if not config.voters:
         return f"one replica of each record: {_describe_durability(config)}"
+    if not config.is_given("default.replication.factor"):  # See `for_voters`.
+        return (
+            "new topics get one replica by default, and 3 once the cluster has three voters"
+            " (default.replication.factor)"
+        )
     copies = config.integer("default.replication.factor")
     if copies == 1:
         return (

@@ -346,6 +346,7 @@ class Node:
             replica.is_copy = replica.log.log_end_offset > 0
             if len(image.topics_by_id[replica.topic_id].partitions[replica.index].replicas) == 1:
                 unreplicated.append(replica.log.name)
+        self.partitions.unreplicated_copies = unreplicated
         if unreplicated:
             logger.error(
                 "storage.copy: %d partition(s), such as %s, have no other replica. Records that were"

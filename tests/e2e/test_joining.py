@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.metadata_log import TOPIC_ID
@@ -20,6 +21,7 @@ from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from flowlog.wire import messages
+from tests.backup.site import Site, numbered
 from tests.conformance.connection import RawConnection
 from tests.e2e.kill.faults import METADATA
 from tests.e2e.kill.load import create_topic
@@ -65,6 +67,27 @@ def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
             assert [broker.node_id for broker in state.brokers] == [1, 2]
             assert state.cluster_id == cluster_id
     assert first.exit_code == 0
+    assert "and 3 once the cluster has three voters" in str(second.lines)
+
+
+@pytest.mark.thorough
+def test_an_old_copy_with_an_only_replica_is_not_called_up_to_date(tmp_path: Path) -> None:
+    with ClusterProcess(tmp_path) as cluster:
+        first, _, third = cluster.brokers.values()
+        admin = AdminClient({"bootstrap.servers": first.bootstrap})
+        admin.create_topics([NewTopic("only", 1, replica_assignment=[[3]])])["only"].result(30)
+        site = Site(first.bootstrap, tmp_path)
+        site.send("only", numbered(0, 1))
+        third.stop()
+        copy = shutil.copytree(third.data_dir, tmp_path / "copy")
+        third.start()
+        site.send("only", numbered(1, 2))
+        third.stop()
+        shutil.rmtree(third.data_dir)
+        shutil.copytree(copy, third.data_dir)
+        third.start()
+        wait_until(lambda: "such as only-0, lack" in str(third.lines), what="told of the loss")
+        assert "folder is up to date" not in str(third.lines)
 
 
 @pytest.mark.thorough

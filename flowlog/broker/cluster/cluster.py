@@ -285,7 +285,15 @@ class Cluster:
             ):
                 await self.quorum.wait_changed(POLL_INTERVAL_S)
             await anyio.to_thread.run_sync(self._stamp.renew)
-            logger.info("storage.copy: the copied folder is up to date")
+            if unreplicated := self._partitions.unreplicated_copies:
+                logger.warning(
+                    "storage.copy: the replicated partitions have caught up. %d without another"
+                    " replica, such as %s, lack whatever was written after the copy was made",
+                    len(unreplicated),
+                    unreplicated[0],
+                )
+            else:
+                logger.info("storage.copy: the copied folder is up to date")
         while True:
             await anyio.sleep(RENEW_S)
             await anyio.to_thread.run_sync(self._stamp.renew)

@@ -225,6 +225,8 @@ class Partitions:
         self._clock = clock
         self._min_isr = min_isr
         self._needs_majority = needs_majority
+        self.unreplicated_copies: list[str] = []
+        """The logs of a copied folder that have no other replica to catch up from."""
         self.followed: dict[tuple[UUID, int], Followed] = {}
         """Follower replicas of partitions that other brokers lead."""
         self._image = image
