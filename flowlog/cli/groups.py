@@ -181,6 +181,8 @@ def reset_command(
     plan = group_reset.plan_group_reset(cluster, group, target, topics)
     place = position_in_words(target, now_ms=now_ms, shift_from="its committed offsets")
     summary = f"moving {group} to {place} {group_reset.effect_of(cluster, plan)}"
+    if all(move.current is None for move in plan):
+        _warn_if_new(cluster, group)
     if execute:
         if not force:
             group_reset.refuse_app(cluster, group)
@@ -229,6 +231,20 @@ def _describe(cluster: Cluster, group: str) -> GroupDetail:
         if error.code == "GROUP_NOT_FOUND" and (detail := _share_group(cluster, group)):
             return detail
         raise
+
+
+def _warn_if_new(cluster: Cluster, group: str) -> None:
+    """Offsets may be set before a group's first start, but the name may also be mistyped."""
+    from flowlog.client.errors import ClientError
+    from flowlog.client.groups import describe_group
+
+    try:
+        describe_group(cluster, group)
+    except ClientError as error:
+        if error.code != "GROUP_NOT_FOUND":
+            raise
+        hint = f"; {error.hint}" if error.hint else ""
+        options.current().note(f"warning: group {group!r} is new: a reset creates it{hint}")
 
 
 def _share_group(cluster: Cluster, group: str) -> GroupDetail | None:

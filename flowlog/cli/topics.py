@@ -45,15 +45,15 @@ def describe_with_readers(
 ) -> dict[str, Any]:
     """A topic's full description, with stable field names; raises TOPIC_NOT_FOUND.
 
-    `records` and `groups` are None if they are unknown, because a partition has no leader.
+    `records` and `groups` are None if they are unknown, because a partition's offsets are.
     """
     from flowlog.client.configs import ResourceKind, describe_settings
     from flowlog.client.topics import describe_topic
 
-    detail = describe_topic(cluster, topic)
+    detail = describe_topic(cluster, topic, partial=True)
     partitions = [_partition_row(partition) for partition in detail.partitions]
     settings = describe_settings(cluster, ResourceKind.TOPIC, topic)
-    is_online = all(one.leader is not None for one in detail.partitions)
+    is_online = all(one.range is not None for one in detail.partitions)
     return {
         "topic": topic,
         "topic_id": detail.topic_id,
@@ -178,8 +178,15 @@ def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
     described = describe_with_readers(cluster, topic, all_settings=all_settings, groups=groups)
     sections = topic_sections(chosen, described)
     emit_document(chosen, described, sections, summary=topic_summary(described))
-    if described["groups"] is None:
-        health = chosen.completed("flowlog cluster health")
+    health = chosen.completed("flowlog cluster health")
+    unknown = [row for row in described["partitions"] if row["end_offset"] is None]
+    if led := [f"{topic}-{row['partition']}" for row in unknown if row["leader"] is not None]:
+        chosen.note(
+            f"warning: the offsets of {', '.join(led)} are unknown"
+            f"{', and so are the groups' if groups else ''}: a new leader does not know yet"
+            f" which records are committed; see {health}"
+        )
+    elif described["groups"] is None:
         chosen.note(
             f"warning: the groups are unknown while partitions have no leader; see {health}"
         )

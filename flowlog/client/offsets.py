@@ -12,6 +12,8 @@ from .permissions import Permission
 
 NO_RESPONSE: Final = -1001
 """The offset that librdkafka returns, without an error, if a request times out or its connection fails."""
+NOT_AVAILABLE: Final = "OFFSET_NOT_AVAILABLE"
+"""A new leader does not know yet which records are committed."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -89,6 +91,25 @@ def offset_ranges(
     return {partition: OffsetRange(starts[partition], ends[partition]) for partition in wanted}
 
 
+def available_ranges(
+    cluster: Cluster, partitions: Iterable[Partition]
+) -> dict[Partition, OffsetRange]:
+    """As `offset_ranges`, without those whose offsets are not available within the time limit."""
+    from confluent_kafka.admin import OffsetSpec
+
+    wanted = tuple(partitions)
+    try:
+        return offset_ranges(cluster, wanted)
+    except ClientError as error:
+        if error.code != NOT_AVAILABLE:
+            raise
+    starts, ends = (
+        _list_offsets(cluster, dict.fromkeys(wanted, spec), skips_unavailable=True)
+        for spec in (OffsetSpec.earliest(), OffsetSpec.latest())
+    )
+    return {one: OffsetRange(starts[one], ends[one]) for one in starts.keys() & ends.keys()}
+
+
 def offsets_for_time(
     cluster: Cluster, partitions: Iterable[Partition], timestamp_ms: int
 ) -> dict[Partition, int]:
@@ -104,14 +125,18 @@ def offsets_for_time(
 
 
 def _list_offsets(
-    cluster: Cluster, specs: Mapping[Partition, Any], **options: Any
+    cluster: Cluster,
+    specs: Mapping[Partition, Any],
+    *,
+    skips_unavailable: bool = False,
+    **options: Any,
 ) -> dict[Partition, int]:
     if not specs:
         return {}
 
     def attempt() -> dict[Partition, int]:
         try:
-            return _ask_leaders(cluster, specs, options)
+            return _ask_leaders(cluster, specs, options, skips_unavailable=skips_unavailable)
         except ClientError as error:
             if error.retriable and error.code != TIMED_OUT:
                 cluster.metadata()  # Otherwise librdkafka asks the same brokers again.
@@ -121,7 +146,11 @@ def _list_offsets(
 
 
 def _ask_leaders(
-    cluster: Cluster, specs: Mapping[Partition, Any], options: Mapping[str, Any]
+    cluster: Cluster,
+    specs: Mapping[Partition, Any],
+    options: Mapping[str, Any],
+    *,
+    skips_unavailable: bool,
 ) -> dict[Partition, int]:
     from confluent_kafka import TopicPartition
 
@@ -134,9 +163,13 @@ def _ask_leaders(
     for key, future in futures.items():
         partition = Partition(key.topic, key.partition)
         action = f"find offsets of {partition}"
-        found[partition] = int(
-            cluster.wait(future, action, Permission("Describe", "topic", partition.topic)).offset
-        )
+        needed = Permission("Describe", "topic", partition.topic)
+        try:
+            found[partition] = int(cluster.wait(future, action, needed).offset)
+        except ClientError as error:
+            if skips_unavailable and error.code == NOT_AVAILABLE:
+                continue
+            raise
         if found[partition] == NO_RESPONSE:
             cluster.reconnect()
             message = f"cannot {action}: no response from its leader"

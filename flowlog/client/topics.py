@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from .cluster import Cluster
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
-from .offsets import OffsetRange, Partition, offset_ranges
+from .offsets import OffsetRange, Partition, available_ranges, offset_ranges
 from .permissions import Permission
 
 T = TypeVar("T")
@@ -76,13 +76,16 @@ def list_topics(cluster: Cluster, *, internal: bool = False) -> tuple[TopicSumma
     return tuple(summaries)
 
 
-def describe_topic(cluster: Cluster, name: str) -> TopicDetail:
-    """The topic's id, partitions, replicas and offsets; raises TOPIC_NOT_FOUND."""
+def describe_topic(cluster: Cluster, name: str, *, partial: bool = False) -> TopicDetail:
+    """The topic's id, partitions, replicas and offsets; raises TOPIC_NOT_FOUND.
+
+    With `partial`, a partition whose leader cannot tell its offsets has no `range`.
+    """
     description = _descriptions(cluster, [name]).get(name)
     if description is None:
         raise topic_not_found(name, cluster.topic_names())
     led = [Partition(name, p.id) for p in description.partitions if _node_id(p.leader) is not None]
-    ranges = offset_ranges(cluster, led)
+    ranges = available_ranges(cluster, led) if partial else offset_ranges(cluster, led)
     partitions = tuple(
         PartitionDetail(
             number=p.id,

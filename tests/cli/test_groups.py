@@ -185,3 +185,19 @@ def test_delete_forgets_the_group(run: Run, ask: Ask, flowlog_broker: Broker, gr
     ask("groups", "delete", group, "--yes")
     code, _out, _err = run("-b", flowlog_broker.bootstrap, "groups", "lag", group)
     assert code == 1
+
+
+def test_a_reset_says_that_a_group_is_new(
+    run: Run, flowlog_broker: Broker, group: str, topic: str
+) -> None:
+    def reset(*words: str) -> str:
+        address = flowlog_broker.bootstrap
+        code, _, err = run("-b", address, "groups", "reset", *words, "-t", topic, "--to", "start")
+        assert code == 0, err
+        return err
+
+    mistyped = group[1:]
+    warning = f"group {mistyped!r} is new: a reset creates it; did you mean {group!r}?"
+    assert warning in reset(mistyped)
+    assert warning in reset(mistyped, "--execute")
+    assert "is new" not in reset(mistyped)

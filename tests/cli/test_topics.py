@@ -9,7 +9,12 @@ from collections.abc import Callable
 from uuid import uuid4
 
 import pytest
+from kio.schema.errors import ErrorCode
 
+from flowlog.broker.embedded import Broker
+from flowlog.broker.replication.partition import Partition
+from flowlog.client.cluster import Cluster
+from flowlog.errors import KafkaError
 from flowlog.testing.broker_process import BrokerProcess
 
 pytestmark = pytest.mark.e2e
@@ -152,3 +157,24 @@ def test_delete_needs_a_confirmation(
     assert lines[0].startswith("error[CONFIRMATION_NEEDED]: ")
     ask("topics", "delete", topic, "--yes")
     assert refuse("topics", "config", topic)[1][0].startswith("error[TOPIC_NOT_FOUND]: ")
+
+
+def test_describe_shows_the_partitions_whose_offsets_are_available(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check(partition: Partition) -> None:
+        if partition.log.name == "orders-1":
+            raise KafkaError(ErrorCode.offset_not_available)
+
+    with Broker() as broker:
+        topics = ["-b", broker.bootstrap, "topics"]
+        assert run(*topics, "create", "orders", "-p", "3")[0] == 0
+        monkeypatch.setattr(Partition, "check_knows_committed", check)
+        monkeypatch.setattr(Cluster, "retry", lambda _, call: call())  # The time limit is up.
+        code, out, err = run(*topics, "describe", "orders", "-o", "json")
+
+    assert code == 0, err
+    described = json.loads(out)
+    assert [row["end_offset"] for row in described["partitions"]] == [0, None, 0]
+    assert described["records"] is None
+    assert "the offsets of orders-1 are unknown" in err
