@@ -408,10 +408,10 @@ def test_a_worker_outlasts_a_broker_that_is_away_for_longer_than_its_transaction
             wait_until(counted(words, worker), what="counted")
             words.send(100)
             broker.kill()
+            # It depends on whether the reader or the sender notices first.
+            signs = "cannot initialize transactions yet", "; trying again"
             wait_until(
-                lambda: (
-                    "cannot initialize transactions yet" in caplog.text or worker.error is not None
-                ),
+                lambda: any(sign in caplog.text for sign in signs) or worker.error is not None,
                 what="without a broker for long",
             )
             assert worker.error is None, worker.error

@@ -6,17 +6,21 @@ offsets. Its next commit would hide that, so it checks first whenever a broker w
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
 from typing import Final
 
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
+from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
 
 from .links import Links
 from .ports import GiveUp, GroupInput
+
+log: Final = logging.getLogger("flowlog.streams.commit")
 
 RETRY_PAUSE_S: Final = 0.2
 
@@ -60,6 +64,7 @@ class CommitCheck:
             except ClientError as error:
                 if not is_transient(error):
                     return  # The commit will say why.
+                log.warning("the commit waits: %s; trying again", error, extra=RARELY)
                 self._clock.sleep(RETRY_PAUSE_S)  # Clients are not notified when a broker is back.
                 continue
             if any(count < 0 for count in ahead.values()):
