@@ -19,6 +19,8 @@ from flowlog.errors import KafkaError
 
 RETRY_S: Final = 0.05
 RESEND_S: Final = 5.0
+FORWARDED: Final = (19, 58)
+"""CreateTopics and Envelope: a broker passes them on if it is not the active controller."""
 
 
 class ActiveController:
@@ -50,7 +52,9 @@ class ActiveController:
         deadline_s = time.monotonic() + timeout_s
         while (left_s := deadline_s - time.monotonic()) > 0:
             address = self._quorum.address_to_call
-            if address is not None:
+            # Until it is active, this node would forward its own request on this busy connection.
+            is_starting = self._quorum.machine.is_leader and not self._quorum.is_active
+            if address is not None and not (is_starting and api_key in FORWARDED):
                 with suppress(PeerError), anyio.move_on_after(left_s):
                     peer = self._peers.at(address)
                     response = await self._quorum.call_leader(

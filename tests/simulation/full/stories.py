@@ -7,6 +7,7 @@ import logging
 import sys
 from contextlib import suppress
 from typing import Any, Final
+from unittest.mock import patch
 
 from kio.schema.errors import ErrorCode
 
@@ -17,7 +18,7 @@ from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
 from flowlog.wire import messages
 
 from .backups import LONG_S, Site, site_of
-from .client import METADATA, TOPIC, Client
+from .client import FIND_COORDINATOR, METADATA, TOPIC, Client
 from .scenario import REMOVE_VOTER
 from .workload import PRODUCE
 
@@ -139,6 +140,9 @@ def a_broker_keeps_what_the_others_lost_to_an_old_folder() -> None:
         site.start(replaced)
         site.world.run(LONG_S)
         site.stop(behind)
+        site.world.run(
+            LONG_S
+        )  # It may have been the controller: the others must commit without it.
         site.write()
         keeper.kill()
         replaced.kill()
@@ -154,7 +158,24 @@ def a_broker_keeps_what_the_others_lost_to_an_old_folder() -> None:
         site.check()
 
 
+def a_broker_that_becomes_controller_creates_the_topic_that_it_asked_for() -> None:
+    """Before it is active, it must not send the request to itself: that would be forwarded."""
+    request = messages.find_coordinator.FindCoordinatorRequest(key_type=0, key="group")
+
+    async def ask(brokers: list[SimulatedBroker]) -> None:
+        peers = (Peer(Address(one.host, PORT), "consumer") for one in brokers)
+        await asyncio.gather(*(p.call(*FIND_COORDINATOR, request, timeout_s=LONG_S) for p in peers))
+
+    # A forwarded request names its sender's IP address, and simulated brokers have none.
+    with site_of() as site, patch("flowlog.broker.cluster.cluster.encode_host", lambda _: bytes(4)):
+        site.start(*site.brokers)
+        old, *others = _controller_first(site)
+        old.kill()
+        site.result_of(ask(others))
+
+
 STORIES: Final = (
+    a_broker_that_becomes_controller_creates_the_topic_that_it_asked_for,
     a_broker_keeps_what_the_others_lost_to_an_old_folder,
     a_restarted_broker_does_not_name_its_predecessor_as_leader,
     a_copied_replica_is_still_one_after_a_clean_restart,
