@@ -16,6 +16,7 @@ from flowlog.records import native
 from flowlog.streams.runtime.direct import group_input
 from flowlog.streams.runtime.direct.choice import choose_transport
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
+from tests.e2e.test_lag import kafka as kafka
 
 PARTITIONS = 4
 
@@ -96,6 +97,12 @@ ORDERS = pytest.mark.parametrize(
 @pytest.mark.parametrize("protocol", ["consumer", "classic"])
 def test_workers_of_both_kinds_share_a_group(flowlog_broker, tmp_path, transports, protocol):
     share_a_group(flowlog_broker.bootstrap, tmp_path, transports, **{"group.protocol": protocol})
+
+
+@pytest.mark.kafka
+@ORDERS
+def test_they_share_a_group_on_apache_kafka(kafka, tmp_path, transports):
+    share_a_group(kafka.bootstrap, tmp_path, transports)
 
 
 @pytest.mark.thorough

@@ -18,6 +18,7 @@ from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.transport import MemoryTransport
 from flowlog.streams.runtime.ports import OFFSET_UNKNOWN, CommitRefusedError, Committed
+from tests.e2e.test_lag import kafka as kafka
 
 PATIENCE_S = 60
 POLL_S = 0.02
@@ -148,6 +149,7 @@ KAFKA = pytest.mark.e2e, pytest.mark.thorough
         pytest.param("kafka, classic", marks=KAFKA),
         pytest.param("direct", marks=KAFKA),
         pytest.param("direct, classic", marks=KAFKA),
+        pytest.param("direct, Apache Kafka", marks=[pytest.mark.kafka, pytest.mark.slow]),
     ]
 )
 def site(request):
@@ -155,8 +157,9 @@ def site(request):
     if request.param.startswith("memory"):
         transport = MemoryTransport(MemoryCluster(is_incremental=not is_classic))
     else:
+        broker = "kafka" if "Apache" in request.param else "flowlog_broker"
         classic = {"group.protocol": "classic", "heartbeat.interval.ms": "100"}
-        bootstrap = request.getfixturevalue("flowlog_broker").bootstrap
+        bootstrap = request.getfixturevalue(broker).bootstrap
         settings = ClientSettings(bootstrap=bootstrap, properties=classic if is_classic else {})
         transport = (DirectTransport if "direct" in request.param else KafkaTransport)(settings)
     with ExitStack() as stack:

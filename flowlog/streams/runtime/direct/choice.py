@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 from flowlog.client.direct.settings import unsupported
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import TRANSPORTS
 from flowlog.errors import ConfigError
 from flowlog.records import native
-
-DEFAULT: Final = "librdkafka"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +26,12 @@ class Choice:
 
 
 def choose_transport(settings: ClientSettings, wanted: str | None) -> Choice:
-    """`wanted` is one of `TRANSPORTS`, or None for the default.
+    """`wanted` is one of `TRANSPORTS`, or None for "auto".
 
     Raises:
         ConfigError: it is none of these, or it is "direct" and that cannot be used.
     """
-    wanted = wanted or DEFAULT
+    wanted = wanted or "auto"
     if wanted not in TRANSPORTS:
         raise ConfigError(f"transport must be one of {', '.join(TRANSPORTS)}, not {wanted!r}")
     if wanted == "librdkafka":
