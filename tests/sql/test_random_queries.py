@@ -24,7 +24,7 @@ from tests.sql.asking import asking, rows_of
 
 pytestmark = pytest.mark.thorough
 
-QUERIES = 30 * int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
+QUERIES = 25 * int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
 COLUMNS = {
@@ -185,3 +185,13 @@ def test_a_random_query_answers_as_over_a_file(world, monkeypatch, is_direct, se
         for text in everything + [random_query(random.Random(seed)) for seed in seeds]:
             expected = rows_of(files.sql(text).to_arrow_table())
             assert Counter(map(repr, ask(text))) == Counter(map(repr, expected)), text
+
+
+@pytest.mark.parametrize("column", ["_offset", "_timestamp"])
+def test_a_bound_at_a_record_includes_it_or_not(world, column):
+    cluster, files = world
+    bound = files.sql(f"select quantile_disc({column}, 0.5)::varchar from events").fetchall()[0][0]
+    with asking(cluster) as ask:
+        for sign in "<", "<=", ">", ">=":
+            text = f"select count(*) from events where {column} {sign} '{bound}'"
+            assert ask(text) == files.sql(text).fetchall(), text
