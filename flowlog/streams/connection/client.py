@@ -207,5 +207,10 @@ class Client:
 
     def _check(self, given: Any, kind: Any, what: str) -> None:
         self._connection.check_open()
+        if isinstance(given, str):
+            raise ConfigError(
+                f"expected {what.rstrip(',')} as an object, not the name {given!r}",
+                hint="pass what the app's declaration returned, such as app.topic(...) or app.table(...)",
+            )
         if not isinstance(given, kind) or given._app is not self._app:
             raise ConfigError(f"{given!r} is not {what} of {self._app.name}")
