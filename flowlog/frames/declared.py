@@ -113,6 +113,14 @@ class Converter:
             layout = Layout(self._name, [*RECORD_COLUMNS, *table.column_names])
             layout.learn(self._dicts)
             layout.settle()
+            for one in layout.mixed():
+                log.warning(
+                    "%s of %s has mixed types (%s), so it is %s",
+                    ".".join(filter(None, one.path)),
+                    self._name,
+                    ", ".join(one.types),
+                    "text" if one.is_text else "JSON text",
+                )
             for at, column in enumerate(layout.columns.values()):
                 table = table.add_column(at, column.field, layout.array(column, self._dicts))
         return table

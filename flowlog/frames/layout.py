@@ -11,6 +11,7 @@ import pyarrow as pa
 from flowlog.errors import FlowlogError
 
 from .shapes import Shape, as_json
+from .source import Mixed
 
 COLUMNS_MAX: Final = 2000
 _JSON_MARK: Final = {b"flowlog": b"json"}
@@ -19,7 +20,7 @@ Fields = dict[str, Any]
 
 
 def is_json(field: Any) -> bool:
-    """Whether a field of a schema holds JSON text, because its values are of several types."""
+    """Whether a field of a schema holds JSON text, because no other type holds its values."""
     return bool(field.metadata == _JSON_MARK)
 
 
@@ -90,6 +91,10 @@ class Layout:
         if counts_new_fields and len(self._shapes) > len(self.columns):
             return f"there is also a field {list(self._shapes)[len(self.columns)]!r}"
         return ""
+
+    def mixed(self) -> list[Mixed]:
+        """The places whose values have several types, in all that was learned."""
+        return [one for key, shape in self._shapes.items() for one in shape.mixed(self._names[key])]
 
     def renamed(self) -> dict[str, str]:
         """The columns of fields whose own names could not be used, by field."""

@@ -17,7 +17,7 @@ from .json_columns import parse_objects
 from .layout import Fields, Layout, ValueColumn, fields_of
 from .raw import HEADERS
 from .shapes import as_json
-from .source import TIME
+from .source import TIME, Mixed
 
 OnError = Literal["fail", "null"]
 
@@ -90,6 +90,11 @@ class RecordColumns:
             if self._fast_values(raw, plan) is None:
                 self.layout.learn(self._rows(raw, plan)[0])
                 self.layout.settle()
+
+    def mixed(self) -> list[Mixed]:
+        """See `Source.mixed`."""
+        with self._decoding:
+            return self.layout.mixed()
 
     def convert(self, raw: Any, plan: Plan) -> Any:
         """A batch of `plan.schema`.

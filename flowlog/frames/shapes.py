@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import date, datetime, time
 from decimal import Decimal
 from math import isfinite
@@ -13,7 +13,7 @@ from uuid import UUID
 import msgspec
 import pyarrow as pa
 
-from .source import TIME
+from .source import TIME, Mixed
 
 FIELDS_MAX: Final = 200
 """A nested object with more different fields is a map in disguise, and stays JSON."""
@@ -57,6 +57,17 @@ _TYPES: Final = [
 ]
 """The first that has all kinds of a column's values."""
 _NUMBERS: Final = {"int", "long", "huge", "float", "decimal"}
+_TYPE_NAMES: Final = {
+    **dict.fromkeys(("int", "long", "huge", "float", "decimal", "nan"), "number"),
+    **dict.fromkeys(("text", "date text", "local text", "time text", "uuid"), "text"),
+    "bool": "boolean",
+    "local": "local timestamp",
+    "time": "timestamp",
+    "clock": "time",
+    "other": "object",
+}
+"""For users. The other kinds go by their own names."""
+_WITHOUT_TEXT: Final = {"object", "list", "bytes", "other"}
 _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 
 Fit = Callable[[Any], Any]
@@ -128,7 +139,7 @@ class Shape:
         """The type; the type as which Arrow can read it from JSON; and what converts a value to it.
 
         The second is None if Arrow cannot. The third is None if no conversion is needed, and is
-        `as_json` for values that no other type holds.
+        `as_text` for scalars of several types, and `as_json` for values that no other type holds.
         """
         kinds = self.kinds
         for held, kind in _TYPES:
@@ -147,7 +158,23 @@ class Shape:
                 None if any(one is None for _, one in parts) else pa.struct(parts),
                 _fit_object({name: plan[2] for name, plan in plans.items() if plan[2]}),
             )
-        return pa.string(), None, as_json
+        is_text = len(self._type_names()) > 1 and not kinds & _WITHOUT_TEXT
+        return pa.string(), None, as_text if is_text else as_json
+
+    def _type_names(self) -> tuple[str, ...]:
+        return tuple(sorted({_TYPE_NAMES.get(kind, kind) for kind in self.kinds}))
+
+    def mixed(self, *path: str | None) -> Iterator[Mixed]:
+        """The places in it whose values have several types. `path` is its own."""
+        fit = self.plan()[2]
+        if fit is as_text or fit is as_json:
+            if len(names := self._type_names()) > 1:
+                yield Mixed(path, names, is_text=fit is as_text)
+            return
+        if self.item:
+            yield from self.item.mixed(*path, None)
+        for name, one in self.fields.items():
+            yield from one.mixed(*path, name)
 
     def signature(self) -> Any:
         """Equal as long as values are converted in the same way, to the same type."""
@@ -159,6 +186,11 @@ class Shape:
         if pa.types.is_struct(kind):
             return {name: one.signature() for name, one in self.fields.items()}
         return str(kind)
+
+
+def as_text(value: Any) -> str:
+    """A scalar as in JSON, but without quotes, so that 7 and "7" are the same."""
+    return value if isinstance(value, str) else as_json(value).strip('"')
 
 
 def as_json(value: Any) -> str:

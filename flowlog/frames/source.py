@@ -48,6 +48,19 @@ class Watch:
     """By subject, so that a later one replaces an earlier one."""
 
 
+@dataclass(frozen=True, slots=True)
+class Mixed:
+    """A place whose values have several types.
+
+    path: the column, then a name for a struct's field and None for a list's items.
+    is_text: whether it holds the plain text of each value. If not, it holds JSON.
+    """
+
+    path: tuple[str | None, ...]
+    types: tuple[str, ...]
+    is_text: bool
+
+
 class ColumnsChangedError(FlowlogError):
     """A record does not fit the columns. `learn()` reads on and widens them; then scan again."""
 
@@ -65,6 +78,10 @@ class Source(ABC):
     @abstractmethod
     def schema(self) -> Any:
         """The values' columns, then those of the record. See `layout.is_json` for nested text."""
+
+    @abstractmethod
+    def mixed(self) -> list[Mixed]:
+        """The places whose values have several types, among the records seen so far."""
 
     @abstractmethod
     def scan(

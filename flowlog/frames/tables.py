@@ -20,7 +20,7 @@ from flowlog.web.client import open_request
 
 from .formats import from_json
 from .layout import Fields, Layout, fields_of
-from .source import EVERYTHING, TIME, Batches, Selection, Source, Watch
+from .source import EVERYTHING, TIME, Batches, Mixed, Selection, Source, Watch
 
 PAGE_ROWS: Final = 10_000
 _PAGE_BYTES_MAX: Final = 256 << 20
@@ -123,6 +123,9 @@ class TableSource(Source):
         own = [(name, _TYPES.get(name, TIME)) for name in self._own]
         values = [one.field for one in self._layout.columns.values()]
         return pa.schema([*values, ("_key", self._key_type), *own])
+
+    def mixed(self) -> list[Mixed]:
+        return self._layout.mixed()
 
     def scan(
         self,

@@ -22,7 +22,7 @@ from flowlog.registry.schemas import is_framed
 from .formats import Decode, Format, Formats
 from .raw import read_raw
 from .records import MisfitError, OnError, Plan, RecordColumns
-from .source import EVERYTHING, Batches, ColumnsChangedError, Selection, Source, Watch
+from .source import EVERYTHING, Batches, ColumnsChangedError, Mixed, Selection, Source, Watch
 
 SAMPLE_RECORDS: Final = 1000
 """From the start of a topic, and as many from its end."""
@@ -120,6 +120,9 @@ class TopicSource(Source):
     def is_blank(self) -> bool:
         """Whether no value has been seen to take columns from."""
         return not self.columns.layout.columns
+
+    def mixed(self) -> list[Mixed]:
+        return self.columns.mixed()
 
     def move_to(self, ranges: Mapping[int, OffsetRange]) -> None:
         """Stand for other records from now on. The columns stay, if there are any."""

@@ -35,13 +35,14 @@ def quoted(*names: str) -> str:
 def as_typed(*names: str) -> str:
     """Like `quoted`, without the quotes that plain names do not need."""
     return ".".join(
-        name if _PLAIN.fullmatch(name) and name.lower() not in _keywords() else quoted(name)
+        name if _PLAIN.fullmatch(name) and name.lower() not in keywords() else quoted(name)
         for name in names
     )
 
 
 @cache
-def _keywords() -> frozenset[str]:
+def keywords() -> frozenset[str]:
+    """The words that need quotes as names, in lower case."""
     with duckdb.connect() as connection:
         words = connection.execute("from duckdb_keywords()").fetchall()
     return frozenset(word for word, kind, *_ in words if kind in ("reserved", "type_function"))

@@ -7,18 +7,25 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 from difflib import get_close_matches
+from itertools import pairwise
 from typing import Any, Final
+
+import duckdb
 
 from flowlog.errors import FlowlogError
 from flowlog.logs import shortened
 
-from .catalog import as_typed
+from .catalog import as_typed, keywords
 from .lockdown import refusal
 
 _NO_SCHEMA: Final = re.compile(
     r'Table with name "(?P<schema>.+)\.(?P<name>.+)" does not exist because schema "(?P=schema)"'
 )
 _EXCERPT_BYTES: Final = 30
+_TOKEN: Final = re.compile(r"""(?s)'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/|\w+|\S""")
+_NEAR_TOKENS: Final = 4
+"""The parser notices a keyword in place of a name within so many tokens."""
+_NEVER_NAMES: Final = {"select", "where", "and", "or", "not", "as", "null", "true", "false"}
 
 
 class Problem:
@@ -33,6 +40,13 @@ class Problem:
             self._fields = json.JSONDecoder().raw_decode(text, start)[0]
         self.message: str = self._fields["exception_message"]
         self.kind: str = self._fields.get("exception_type", "")
+        position = str(self._fields.get("position", ""))
+        self.position_bytes = int(position) if position.isdigit() else None
+
+    @property
+    def may_be_about_types(self) -> bool:
+        is_missing = self._fields.get("error_subtype") == "COLUMN_NOT_FOUND"
+        return self.kind in ("Binder", "Conversion", "Invalid Input") and not is_missing
 
     def missing_table(self) -> tuple[str | None, str] | None:
         """The schema, if that is missing too, and the name."""
@@ -69,12 +83,37 @@ class Problem:
         return FlowlogError(message + self._place(text), code="SQL_ERROR", hint=hint)
 
     def _place(self, text: str) -> str:
-        position, data = str(self._fields.get("position", "")), text.encode()
-        if not position.isdigit() or int(position) >= len(data):
+        position, data = self.position_bytes, text.encode()
+        if position is None or position >= len(data):
             return ""
-        before, after = data[: int(position)], data[int(position) :][:_EXCERPT_BYTES]
+        before, after = data[:position], data[position:][:_EXCERPT_BYTES]
         line = before.count(b"\n") + 1
         return f" (line {line}, at: {' '.join(after.decode(errors='ignore').split())})"
+
+
+def keyword_hint(connection: Any, text: str) -> str:
+    """For a syntax error that goes away, or moves on, if a keyword near it is put in quotes."""
+
+    def parsed_bytes(statement: str) -> float:
+        try:
+            connection.extract_statements(statement)
+        except duckdb.Error as error:
+            position = Problem(error).position_bytes
+            return len(statement.encode()) if position is None else position
+        return float("inf")
+
+    reached = parsed_bytes(text)
+    end = len(text.encode()[: int(min(reached, 2**31))].decode(errors="ignore"))
+    tokens = [one for one in _TOKEN.finditer(text) if one.start() <= end][-_NEAR_TOKENS - 1 :]
+    best, hint = reached + len('""'), ""
+    for before, token in pairwise(tokens):
+        word, last = token[0], before[0].lower()
+        starts_operand = last in keywords() or last == "by" or last in "(,=<>+-/|"
+        if starts_operand and word.lower() in keywords() - _NEVER_NAMES:
+            now = parsed_bytes(f'{text[: token.start()]}"{word}"{text[token.end() :]}')
+            if now > best:
+                best, hint = now, f'{word} is a keyword; as a name it needs double quotes: "{word}"'
+    return hint
 
 
 def quoting_hint(text: str) -> str:

@@ -21,21 +21,23 @@ from flowlog.registry.display import open_decoder
 
 from . import lockdown
 from .catalog import Catalog, Decoding, quoted
-from .needs import Needs
-from .problems import Problem, quoting_hint
+from .mixed import mixed_hint, mixed_warnings
+from .needs import Needs, describes
+from .problems import Problem, keyword_hint, quoting_hint
 from .views import UNREAD, Views
 
 T = TypeVar("T")
-Cells = Literal["text", "json", "typed"]
-"""What a result holds: each value as text or as JSON, or in a type that Parquet has."""
+Cells = Literal["text", "flat", "json", "typed"]
+"""What a result holds: text; text with nested values as JSON; JSON; or types that Parquet has."""
 
 MEMORY_BYTES: Final = 1 << 30
 HELD_BYTES: Final = 32 << 20
 """So much of a result is held back. Until then, a statement can start again with wider columns."""
 SMALL_RECORDS: Final = 200_000
-"""If a column is missing from the samples, topics of this size are searched for it."""
+"""Topics of this size are read whole for DESCRIBE, or if a statement does not fit their samples."""
 _BATCH_ROWS: Final = 2048
 _SHOW_TABLES: Final = re.compile(r"(?i)(\s|--.*\n)*show\s+(all\s+)?tables[\s;]*(--.*\s*)?")
+_NESTED: Final = re.compile(r"(?s)(STRUCT|TUPLE|MAP)\(.*|.*\]")
 _NOT_IN_PARQUET: Final = re.compile(r"\b(INTERVAL|VARIANT|UNION|BIT|BIGNUM|TIME WITH TIME ZONE)\b")
 
 
@@ -101,7 +103,8 @@ class Session:
         except UnicodeEncodeError:
             raise FlowlogError("the query is not UTF-8", code="SQL_ERROR") from None
         except duckdb.Error as error:
-            raise Problem(error).error(text, hint=quoting_hint(text)) from None
+            hint = quoting_hint(text) or keyword_hint(self.connection, text)
+            raise Problem(error).error(text, hint=hint) from None
         if "\0" in text:
             raise FlowlogError("the query has a NUL character", code="SQL_ERROR")
         if any(one.type == duckdb.StatementType.TRANSACTION for one in statements):
@@ -162,6 +165,9 @@ class Query:
         self._type = self._connection.extract_statements(self.text)[0].type
         self._plans = True
         self._is_sampled = True
+        self._describes = describes(self._connection, self.text)
+        self._described: set[str] = set()
+        self._warned: set[str] = set()
         catalog.open_dotted(text)
 
     @property
@@ -176,19 +182,42 @@ class Query:
             FlowlogError: SQL_ERROR, SQL_LIMIT, INVALID_RECORD, or the cluster's error.
         """
         while True:
+            if self._describes:
+                self._look_beyond_samples()
             views = Views(self._connection, self.catalog.sources)
-            with self._session.transaction(views):
+            with ExitStack() as afterwards, self._session.transaction(views):
                 try:
                     result = self._start(views, cells, rows_max)
                 except (duckdb.Error, OSError) as error:
                     failure = views.failure or error
                 else:
+                    afterwards.callback(self._warn_of_mixed_types)
                     yield result
                     if not self.is_select:
                         views.drop()
                         self._connection.commit()
                     return
             self._recover(failure)
+
+    def _look_beyond_samples(self) -> None:
+        for topic in self.catalog.topics:
+            if topic.options.samples_all or topic.name in self._described:
+                continue
+            self._described.add(topic.name)
+            if sum(one.record_count for one in topic.ranges.values()) <= SMALL_RECORDS:
+                topic.learn_all()
+            else:
+                self.watch.warnings[f"sample {topic.name}"] = (
+                    f"the columns and types of {topic.name} are those of a sample;"
+                    " flowlog sql --sample all looks at every record"
+                )
+
+    def _warn_of_mixed_types(self) -> None:
+        """Once, however often the statement runs."""
+        for subject, text in mixed_warnings(self.catalog.sources, self.needs).items():
+            if subject not in self._warned:
+                self._warned.add(subject)
+                self.watch.warnings[subject] = text
 
     def _start(self, views: Views, cells: Cells, rows_max: int | None) -> Result:
         self.needs = views.create(self.text, plans=self._plans)
@@ -244,7 +273,7 @@ class Query:
             if UNREAD in problem.message and self._plans:
                 self._plans = False
                 return None
-            if problem.kind == "Binder" and self._is_sampled and self._is_small():
+            if problem.kind in _MISFITS and self._is_sampled and self._is_small():
                 self._is_sampled = False
                 for topic in self.catalog.topics:
                     topic.learn_all()
@@ -262,17 +291,21 @@ class Query:
             return failure
         problem, hint = Problem(failure), quoting_hint(self.text)
         topics = self.catalog.topics
-        if problem.kind == "Binder" and not hint:
+        if problem.may_be_about_types and not hint:
+            hint = mixed_hint(self.catalog.sources, self.text)
+        if problem.kind in _MISFITS and not hint:
             if empty := [one.name for one in topics if one.is_blank]:
                 hint = f"{empty[0]} has no values to take columns from"
             elif self._is_sampled and not all(one.options.samples_all for one in topics):
                 hint = "the columns are those of a sample; flowlog sql --sample all finds all"
-            elif self.catalog.sources:
+            elif self.catalog.sources and problem.kind == "Binder":
                 hint = "DESCRIBE lists the columns of a topic or table"
         columns = [name for one in self.catalog.sources.values() for name in one.schema.names]
         return problem.error(self.text, columns=columns, hint=hint)
 
 
+_MISFITS: Final = ("Binder", "Conversion")
+"""The errors that columns from a sample can cause."""
 _HINTS: Final = {
     "INVALID_RECORD": "flowlog sql --on-error null goes on; --value-format text shows the value",
     "COLUMNS_CHANGED": "the result is incomplete; run it with --sample all",
@@ -285,7 +318,9 @@ def _conversions(names: list[str], types: list[str], cells: Cells) -> str:
         value = f"#{number}"
         if cells == "json":
             value = f"coalesce(to_json({value})::varchar, 'null')"
-        elif cells == "text" or _NOT_IN_PARQUET.search(re.sub(r"""".*?"|'.*?'""", "", kind)):
+        elif cells == "flat" and _NESTED.fullmatch(kind):
+            value = f"to_json({value})::varchar"
+        elif cells != "typed" or _NOT_IN_PARQUET.search(re.sub(r"""".*?"|'.*?'""", "", kind)):
             value += "::varchar"
         parts.append(f"{value} as {quoted(name)}")
     return ", ".join(parts)

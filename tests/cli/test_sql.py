@@ -1,5 +1,6 @@
 """`flowlog sql`: its output, its options, its shell, and how it ends."""
 
+import csv
 import json
 import signal
 import subprocess
@@ -58,6 +59,20 @@ def test_json_and_parquet_keep_the_values(ask, tmp_path):
     assert json.loads(ask("sql", "-o", "json", "select 1 a, 2 a")) == [{"a": 1, "a_1": 2}]
     ask("sql", "--file", str(path := tmp_path / "notes.parquet"), SELECT)
     assert pyarrow.parquet.read_table(path).to_pylist() == expected
+
+
+def test_exports_have_nested_values_as_json_and_mixed_ones_as_text(
+    run, flowlog_broker, flowlog_topic, tmp_path
+):
+    to = {"city": '東京 "x"', "zip": None, "n": 2**62 + 1}
+    write(flowlog_broker, topic := flowlog_topic(), [{"x": 1, "to": to, "l": ["a"]}, {"x": "r1"}])
+    common = ("sql", "-b", flowlog_broker.bootstrap, f'select x, "to", l from "{topic}" order by x')
+    _, out, err = run(*common, "-o", "csv")
+    _, first, second = csv.reader(out.splitlines())
+    assert (list(map(json.loads, first)), second) == ([1, to, ["a"]], ["r1", "", ""])
+    assert err.count(f"warning: x of {topic} has mixed types") == 1
+    run(*common, "--file", str(path := tmp_path / "x.parquet"))
+    assert pyarrow.parquet.read_table(path)["x"].to_pylist() == ["1", "r1"]
 
 
 def test_a_bad_record_fails_the_query_and_keeps_the_old_file(run, flowlog_broker, tmp_path):

@@ -213,9 +213,25 @@ def is_same(cell, value):
         return str(cell) == value
     if isinstance(cell, Decimal):
         return cell == Decimal(str(value))
-    if isinstance(cell, str) and cell != value:  # JSON, because the values have several types
+    if isinstance(cell, str) and cell != value:  # Text or JSON, for values of several types
         return json.loads(cell) == value
     return cell == value and isinstance(cell, bool) == isinstance(value, bool)
+
+
+@pytest.mark.parametrize(
+    ("values", "cells", "types"),
+    [
+        ([7, "7", 0.5, True, None, '"'], ["7", "7", "0.5", "true", None, '"'], "boolean number text"),
+        ([{"a": [1]}, {"a": ["1"]}], [{"a": ["1"]}] * 2, "number text"),
+        (["7", [7]], ['"7"', "[7]"], "list text"),
+        ([1, 0.5], [1, 0.5], ""),
+        (["2026-01-02", "x"], ["2026-01-02", "x"], ""),
+    ],
+)  # fmt: skip
+def test_scalars_of_several_types_are_plain_text(values, cells, types):
+    columns = learned(raw := raw_of([json.dumps({"x": one}).encode() for one in values]))
+    assert columns.convert(raw, columns.plan(None, True, "fail"))["x"].to_pylist() == cells
+    assert [name for one in columns.mixed() for name in one.types] == types.split()
 
 
 @given(COLUMNS, COLUMNS)

@@ -142,5 +142,16 @@ def test_tables_give_a_row_for_each_key_or_window(app):
         assert len(client.to_arrow(counts, since=START_MS + 60_000)) == 2
         with pytest.raises(ConfigError, match="has no windows"):
             client.to_arrow(stats, since="-1h")
+        with pytest.raises(ConfigError, match="as an object, not the name 'sales'"):
+            client.to_polars("sales")
         with pytest.raises(ConfigError, match="not a topic or a table"):
-            client.to_arrow("sales")
+            client.to_arrow(fl.App("other").topic("sales", value=Sale))
+
+
+def test_a_field_of_dicts_with_mixed_types_is_text_with_a_warning(app, caplog):
+    zips = topic_of(app, value=dict)
+    with app.test(), app.connect() as client:
+        for one in 10115, "10115":
+            client.send(zips, {"zip": one})
+        assert client.to_polars(zips)["zip"].to_list() == ["10115", "10115"]
+    assert f"zip of {zips.name} has mixed types (number, text)" in caplog.text

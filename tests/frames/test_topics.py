@@ -107,7 +107,7 @@ def test_a_record_that_does_not_decode_is_an_error_or_a_warning(
 
 @pytest.mark.parametrize(
     ("odd", "column", "cell"),
-    [({"n": 1.5}, "n", 1.5), ({"n": "x"}, "n", '"x"'), ({"n": 1, "new": True}, "new", True)],
+    [({"n": 1.5}, "n", 1.5), ({"n": "x"}, "n", "x"), ({"n": 1, "new": True}, "new", True)],
 )
 def test_a_record_outside_the_sample_widens_the_columns(
     flowlog_broker, flowlog_topic, cluster, odd, column, cell

@@ -92,6 +92,10 @@ def test_a_column_that_the_plan_missed_is_read_after_all(ask, monkeypatch):
         ("select\npgae from clicks", "no column 'pgae' (line 2", "did you mean page?"),
         ("select summ(n) from clicks", "summ does not exist", 'did you mean "sum"?'),
         ("from page-titles", "syntax error", 'needs double quotes: "page-titles"'),
+        ("select at from clicks", "syntax error", 'needs double quotes: "at"'),
+        ("select 'é', at, end from clicks", "syntax error", 'needs double quotes: "at"'),
+        ("from clicks where n = 1 and from = 'x'", "syntax error", 'double quotes: "from"'),
+        ("from clicks order by order", "syntax error", 'needs double quotes: "order"'),
         ("from Twin, twin", "cannot name both", ""),
         ("from TWIN", "could be Twin or twin", ""),
         ("select page::int from clicks", "Could not convert string '/", ""),
@@ -104,6 +108,13 @@ def test_an_error_says_what_to_do_and_the_session_goes_on(ask, text, message, hi
     assert message in str(raised.value)
     assert hint in raised.value.hint
     assert ask("select count(*) from clicks") == [(100,)]
+
+
+@pytest.mark.parametrize("text", ["from clicks limit", "select n frm clicks", "select (1", "?!"])
+def test_other_syntax_errors_blame_no_keyword(ask, text):
+    with pytest.raises(FlowlogError) as raised:
+        ask(text)
+    assert not raised.value.hint
 
 
 def test_columns_that_change_after_rows_were_delivered_are_an_error(

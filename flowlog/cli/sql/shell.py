@@ -153,16 +153,17 @@ class SqlCompleter(Completer):
             columns = [
                 as_typed(column)
                 for source in _SOURCE.findall(document.text)
-                for column in self._ask(f"describe {source}")
+                for column in self._ask(f"from {source} limit 0", wants_names=True)
             ]
             yield from _matching(found[1], columns + (self._ask(_WORDS) if found[1] else []))
 
-    def _ask(self, text: str) -> list[str]:
-        """The first column. The error of a statement is shown when the user runs it."""
+    def _ask(self, text: str, *, wants_names: bool = False) -> list[str]:
+        """The first column, or the names of all. An error shows when the user runs a statement."""
         if text not in self._answers:
             self._answers[text] = []
             with suppress(FlowlogError), self._session.query(text) as one, one.run("text") as rows:
-                self._answers[text] = [c for batch in rows.batches() for c in batch[0].to_pylist()]
+                cells = [c for batch in rows.batches() for c in batch[0].to_pylist()]
+                self._answers[text] = rows.names if wants_names else cells
         return self._answers[text]
 
 

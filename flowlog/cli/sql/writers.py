@@ -124,7 +124,9 @@ def _width(text: str) -> int:
 
 
 class CsvWriter(Writer):
-    """Null is an empty cell, and empty text is two quotes."""
+    """Null is an empty cell, and empty text is two quotes. Nested values are JSON."""
+
+    cells = "flat"
 
     def _begin(self, names: list[str], result: Result) -> None:
         if self._names:
