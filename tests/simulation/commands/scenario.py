@@ -17,6 +17,7 @@ from tests.simulation.full.client import TOPIC, Client
 from tests.simulation.full.scenario import logs_of
 from tests.simulation.full.workload import CREATE_TOPICS, fetch_committed
 
+from . import disks
 from .clients import Clients
 from .ledger import Ledger
 from .machines import Machines
@@ -224,7 +225,10 @@ class Scenario:
         for one in self._ledger.partitions:
             log = self._log_of_leader(one)
             assert log is not None, f"partition {one.index} has lost its leader"
-            if log.has_damage:
+            intact = disks.by_offset(self._brokers[one.leader - 1].files, log.directory)
+            offsets = range(log.log_start_offset, log.log_end_offset)
+            # After a clean stop, a broker knows of a hole only once somebody reads it.
+            if log.has_damage or any(offset not in intact for offset in offsets):
                 self._ledger.check_leader(one.leader, log)
             else:
                 records, _ = await fetch_committed(client, one.index, log.log_start_offset)
