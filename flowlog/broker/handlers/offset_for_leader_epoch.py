@@ -14,7 +14,8 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.peers import ANY_REPLICA
-from flowlog.errors import KafkaError
+from flowlog.broker.replication.partition import Partition
+from flowlog.errors import KafkaError, StorageError
 from flowlog.wire import messages
 
 API_KEY: Final = 23
@@ -23,23 +24,32 @@ VERSIONS: Final = (2, 4)
 
 def handle(request: Any, context: RequestContext) -> Any:
     m = messages.offset_for_leader_epoch
-    return m.OffsetForLeaderEpochResponse(
+    held: list[tuple[Partition, int, Any]] = []
+    response = m.OffsetForLeaderEpochResponse(
         topics=tuple(
             m.OffsetForLeaderTopicResult(
                 topic=topic.topic,
                 partitions=tuple(
                     _replica_end_offset(topic.topic, query, context)
                     if request.replica_id == ANY_REPLICA
-                    else _end_offset(topic.topic, query, request.replica_id, context)
+                    else _end_offset(topic.topic, query, request.replica_id, context, held)
                     for query in topic.partitions
                 ),
             )
             for topic in request.topics
         )
     )
+    return _with_intact_ends(response, held) if held else response
 
 
-def _end_offset(topic: str, query: Any, replica_id: int, context: RequestContext) -> Any:
+def _end_offset(
+    topic: str,
+    query: Any,
+    replica_id: int,
+    context: RequestContext,
+    held: list[tuple[Partition, int, Any]],
+) -> Any:
+    """The row of a broker that holds an old replica is filled later: it is added to `held`."""
     row = messages.offset_for_leader_epoch.EpochEndOffset(
         partition=query.partition, leader_epoch=-1, end_offset=-1
     )
@@ -50,12 +60,22 @@ def _end_offset(topic: str, query: Any, replica_id: int, context: RequestContext
         row.error_code = error.error_code
         return row
     is_follower = partition.replicas is not None and partition.replicas.has(replica_id)
-    # A follower or a consumer would take an earlier end for a truncation.
-    end_for = (
-        partition.end_offset_for if is_follower or replica_id < 0 else partition.intact_end_for
-    )
-    row.leader_epoch, row.end_offset = end_for(query.leader_epoch)
+    if is_follower or replica_id < 0:  # They would take an earlier end for a truncation.
+        row.leader_epoch, row.end_offset = partition.end_offset_for(query.leader_epoch)
+    else:
+        held.append((partition, query.leader_epoch, row))
     return row
+
+
+async def _with_intact_ends(response: Any, held: list[tuple[Partition, int, Any]]) -> Any:
+    for partition, epoch, row in held:
+        try:
+            row.leader_epoch, row.end_offset = await partition.intact_end_for(epoch)
+        except KafkaError as error:
+            row.error_code = error.error_code
+        except StorageError:
+            row.error_code = ErrorCode.kafka_storage_error
+    return response
 
 
 def _replica_end_offset(topic: str, query: Any, context: RequestContext) -> Any:

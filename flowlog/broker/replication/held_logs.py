@@ -129,7 +129,7 @@ class HeldLogs:
     ) -> tuple[int, int]:
         """As `Partition.intact_end_for`, at the leader. Raises KafkaError or PeerError."""
         if partition.leader == self._node_id:
-            return self._partitions.find(topic, partition.index).intact_end_for(epoch)
+            return await self._partitions.find(topic, partition.index).intact_end_for(epoch)
         address = self._address_of(partition.leader)
         if address is None:
             raise PeerError(f"broker {partition.leader} has no address")

@@ -91,6 +91,7 @@ class Partition:
     __slots__ = (
         "_append_waiters",
         "_group_commit",
+        "_is_checking",
         "_verifications",
         "_waiters",
         "high_watermark",
@@ -135,6 +136,7 @@ class Partition:
         self.high_watermark = log.log_end_offset if high_watermark is None else high_watermark
         log.on_high_watermark(self.high_watermark)
         self._group_commit = group_commit
+        self._is_checking = False
         self._waiters: set[Watcher] = set()
         self._append_waiters: dict[AppendWatcher, None] = {}
         """Followers' fetches, which may read what is not committed."""
@@ -219,8 +221,19 @@ class Partition:
             return leader_epoch, self.log.log_end_offset
         return self.log.epochs.end_offset_for(leader_epoch, self.log.log_end_offset)
 
-    def intact_end_for(self, leader_epoch: int) -> tuple[int, int]:
-        """As `end_offset_for`, but only up to the first damage: the asker deletes its own copy."""
+    async def intact_end_for(self, leader_epoch: int) -> tuple[int, int]:
+        """As `end_offset_for`, but only up to the first damage: the asker deletes its own copy.
+
+        Damage shows only when it is read, so the log is checked first. Raises as `LogReader.read`.
+        """
+        if self._is_checking:  # The asker's last request has timed out.
+            raise KafkaError(ErrorCode.offset_not_available)
+        self._is_checking = True
+        try:
+            await self.log.reader.check_all()
+        finally:
+            self._is_checking = False
+        self.log.check_open()
         epoch, end_offset = self.end_offset_for(leader_epoch)
         damaged = (one for segment in self.log.segments for one in segment.damaged)
         starts = (one.start_offset for one in damaged if one.end_offset > self.log.log_start_offset)

@@ -256,6 +256,14 @@ class LogReader:
         except DISK_ERRORS as error:
             raise self._read_error(log, error) from error
 
+    async def check_all(self) -> None:
+        """Check what has not been checked since the log was opened. Raises as `read`."""
+        for segment in list(self._segments):
+            if not segment.checked.covers(0, segment.size_bytes):
+                await self.run_check(
+                    RangeCheck.of(segment, 0, segment.size_bytes, segment.base_offset)
+                )
+
     def _read_error(self, file: PooledFile, error: Exception) -> Exception:
         if isinstance(error, CorruptBatchError):
             error = CorruptBatchError(f"{file.path}: {error}")

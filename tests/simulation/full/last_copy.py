@@ -192,6 +192,24 @@ def a_partition_moves_to_a_replica_that_is_then_damaged() -> None:
         expect(site, {4: [1, 2]})
 
 
+def a_partition_moves_to_a_replica_whose_damage_nobody_has_read() -> None:
+    with site_of(5, ONE_IS_ENOUGH) as site:
+        [source], target = started(site, 4), site.brokers[4]
+        site.write()
+        site.write()
+        reassign(site, (5,))
+        site.wait(lambda: partition_of(site).replicas == (5,), "move")
+        source.kill()
+        log = log_of(target)
+        position = 2 * next(log.reader.batches(0)).size_bytes - 2
+        site.stop(target)  # After a clean stop it reads nothing when it starts.
+        file = target.files.open(f"{log.directory}/{file_name(0, LOG)}")
+        file.pwrite(b"?", position)
+        file.close()
+        site.start(target)
+        expect(site, {4: [1, 2]})
+
+
 def use_epochs_twice(site: Site) -> SimulatedBroker:
     """Broker 3 starts from a snapshot, with 2, which was away. Returns 1, which has records 1 and 2."""
     third, first, second = started(site, 3, 1, 2)
@@ -279,6 +297,7 @@ LOSSES: Final = (
     a_move_is_cancelled_as_its_source_dies,
     a_damaged_replica_trusts_one_that_lost_its_disk,
     a_partition_moves_to_a_replica_that_is_then_damaged,
+    a_partition_moves_to_a_replica_whose_damage_nobody_has_read,
     the_metadata_goes_back_and_arrives_as_a_snapshot,
     the_metadata_goes_back_within_one_epoch,
 )
