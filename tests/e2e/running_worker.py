@@ -88,6 +88,19 @@ class RunningWorker:
 
         wait_until(is_reached, what=what)
 
+    def before_poll(self, action: Callable[[Any], None]) -> None:
+        """Have the task thread call this with its `GroupInput`, which no other thread may use."""
+        reader, is_done = self.worker._session.links.input, threading.Event()
+
+        def poll(*arguments: Any, **options: Any) -> Any:
+            del reader.poll
+            action(reader)
+            is_done.set()
+            return reader.poll(*arguments, **options)
+
+        reader.poll = poll
+        self.wait_until(is_done.is_set, "polled")
+
     def ask(self, path: str) -> Any:
         """What its HTTP server answers; the status if that is not 200."""
         opener = build_opener(ProxyHandler({}))

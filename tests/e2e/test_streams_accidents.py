@@ -35,6 +35,7 @@ from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
+from tests.e2e.transports import on_both_transports
 from tests.own_broker import flowlog_broker as flowlog_broker
 
 DAY_MS = 86_400_000
@@ -545,6 +546,7 @@ def test_a_missing_topic_gets_as_many_partitions_as_the_one_it_is_joined_with(
 
 
 @pytest.mark.thorough
+@on_both_transports()
 def test_records_that_are_deleted_before_a_running_app_reads_them_are_reported(
     bootstrap: str, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -554,10 +556,11 @@ def test_records_that_are_deleted_before_a_running_app_reads_them_are_reported(
     with RunningWorker(app, bootstrap, tmp_path) as running:
         send_numbers(bootstrap, name, [1])
         running.wait_until(lambda: running.table("seen") == {"k": 1}, "counted")
-        running.worker._session.links.input.pause([part])  # As if it had fallen behind.
+        running.before_poll(lambda reader: reader.pause([part]))  # As if it had fallen behind.
+        running.before_poll(lambda reader: reader.read_again({part: 1}))  # Drops a fetch under way.
         send_numbers(bootstrap, name, [2, 3, 4])
         delete_records(cluster, {Partition(*part): 3})
         assert "no longer has" not in caplog.text
-        running.worker._session.links.input.resume([part])
+        running.before_poll(lambda reader: reader.resume([part]))
         running.wait_until(lambda: running.table("seen") == {"k": 2}, "counted the last")
     assert f"{name}-numbers-0 no longer has offset 1" in caplog.text

@@ -112,12 +112,12 @@ def test_a_call_that_holds_the_interpreter_is_redone_on_librdkafka(
 ):
     caplog.set_level(logging.INFO, "flowlog.streams.worker")
     monkeypatch.setattr(group_input, "IDLE_STALLS_MAX", 99 if computes else 1)
-    before_s = time.thread_time()
-    sum(range(10**6))
-    count = int(3.5 * 10**6 / (time.thread_time() - before_s))
 
     def hold():
-        return sum(range(count)) if computes else ctypes.PyDLL(None).usleep(3_500_000)
+        if computes:  # No Python code runs, so no other thread gets a turn.
+            all(map((time.monotonic() + 4).__gt__, iter(time.monotonic, None)))
+        else:
+            ctypes.PyDLL(None).sleep(4)
 
     name, bootstrap = f"app-{uuid4().hex[:8]}", flowlog_broker.bootstrap
     config = {"session.timeout.ms": "2000"}

@@ -92,7 +92,7 @@ consumer.close()
 
 
 WORKER = """
-import sys
+import os
 import confluent_kafka
 import flowlog as fl
 
@@ -105,6 +105,7 @@ class Deadlocking(confluent_kafka.Consumer):
         return super().get_watermark_offsets(*arguments, **options)
 
 confluent_kafka.Consumer = Deadlocking
+os.environ["FLOWLOG_TRANSPORT"] = "librdkafka"
 module.PATIENCE_S = 3.0
 app = fl.App("{topic}-app")
 
