@@ -33,6 +33,7 @@ def following(config: LogConfig) -> tuple[Any, Followed]:
         directory=broker.directories,
         expiry=ExpiryTime(),
         group_commit=AsyncMock(),
+        backups=Mock(holds={}),
         config=BrokerConfig.from_properties({}),
     )
     return node, followed
