@@ -388,7 +388,12 @@ def test_every_page_says_that_the_cluster_is_away(browser):
             tab.open("no/such/page")
             tab.shows("There is no such page")
             tab.open(place)
-            tab.shows("Cannot connect to 127.0.0.1", "Try again")
+            if place == "query":  # It asks for nothing until a query is run.
+                tab.page.get_by_label("SQL").fill("show tables")
+                tab.page.get_by_role("button", name="Run").click()
+                tab.shows("Cannot connect to 127.0.0.1")
+            else:
+                tab.shows("Cannot connect to 127.0.0.1", "Try again")
         tab.shows("Not connected", within="aside")
         tab.expect_status(503)
 
