@@ -54,6 +54,7 @@ def latencies_ms(framework: Framework, bootstrap: str, *, rate: int, count: int)
             elif (message := consumer.poll(0.001)) is not None:
                 number = orjson.loads(message.value())["ms"] // 2
                 found[number] = (time.monotonic() - sent_s[number]) * 1000
+    producer.flush(_DEADLINE_S)
     return [found[number] for number in range(1, count + 1)]
 
 

@@ -12,6 +12,7 @@ from flowlog.broker.config.metrics_keys import METRICS_KEYS
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.config.unused_keys import IGNORED_KEYS, REFUSED_KEYS
 from flowlog.cli import worker
+from flowlog.client.direct.settings import HONOURED
 from flowlog.streams.app import App
 from flowlog.streams.runtime.kafka import group_protocol, group_reader, sender
 
@@ -39,10 +40,16 @@ def blocks() -> Iterator[str]:
     yield option_table(own_options(worker.command))
     yield "### Client properties"
     yield (
-        "`-X KEY=VALUE` takes any property of librdkafka, such as `security.protocol`. A worker"
-        " starts from these values; transactional producers choose their own linger and timeouts."
+        "`-X KEY=VALUE` takes any property of librdkafka, such as `security.protocol`. On"
+        " librdkafka a worker starts from these values; transactional producers choose their own"
+        " linger and timeouts."
     )
     yield table(("property", "value", "used by"), _client_rows())
+    yield (
+        "The [direct transport](../operating/workers.md#transports) has the same timeouts and smaller"
+        " buffers. It supports the usual values of these properties, and any other selects"
+        f" librdkafka: {', '.join(map(code, sorted(HONOURED)))}."
+    )
     yield "## Topic"
     yield "A topic without a value of its own takes that of the broker setting that is named."
     yield from _sections(TOPIC_KEYS)
