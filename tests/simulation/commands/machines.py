@@ -66,6 +66,13 @@ class Machines:
         broker.start()
         broker.process.after_step = lambda: self._watch(broker)
 
+    def start_anew(self, broker: SimulatedBroker) -> None:
+        """What its log advises if a partition's folder is lost for good."""
+        broker.kill()
+        broker.properties[ANEW] = "true"
+        self._ledger.confirm_empty_folder(broker.node_id)
+        self.start(broker)
+
     def _watch(self, broker: SimulatedBroker) -> None:
         self._ledger.watch(broker.node)
         if broker.is_ready:

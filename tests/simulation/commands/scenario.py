@@ -78,7 +78,21 @@ class Scenario:
             self._step(kinds[kind] if self._random.random() < 0.75 else everything)
         logger.info("all is repaired")
         self._wait(self._is_in_sync, "get back in sync and finish its moves")
+        self._give_up_missing_folders()
         self._check_outcome()
+
+    def _give_up_missing_folders(self) -> None:
+        """An earlier disk may lack the folder of a sole replica, which then stays offline."""
+
+        def leaders() -> set[int]:
+            sole = (one for one in self._ledger.partitions if one.replicas == (one.leader,))
+            return {one.leader for one in sole if self._log_of_leader(one) is None}
+
+        if lacking := leaders():
+            self._world.run(5.0)  # The leader may not have heard of its election yet.
+            for node_id in sorted(lacking & leaders()):
+                self._machines.start_anew(self._brokers[node_id - 1])
+            self._wait(self._is_in_sync, "get back in sync")
 
     def _actions(self) -> dict[str, Actions]:
         """By kind, with their weights. Each seed favours some."""
