@@ -10,6 +10,9 @@ import confluent_kafka as ck
 import pytest
 
 from flowlog.assignors.spec import GroupSpec, MemberSpec, TopicSpec
+from flowlog.client.cluster import Cluster
+from flowlog.client.groups import describe_group
+from flowlog.client.settings import ClientSettings
 from tests.assignors.specs import heirs
 from tests.e2e.clients.confluent import ConfluentMember
 from tests.e2e.clients.model import Member, Partition
@@ -46,9 +49,15 @@ def _owners(consumers: Sequence[ck.Consumer]) -> Owners:
     return {(p.topic, p.partition): c.memberid() for c in consumers for p in c.assignment()}
 
 
-def _settle(members: Sequence[Member], topics: Sequence[str]) -> None:
+def _settle(members: Sequence[Member], topics: Sequence[str], cluster: Cluster, group: str) -> None:
+    """Fair shares are not enough: two members may still have to swap partitions."""
     partitions = [(topic, n) for topic in topics for n in range(PARTITIONS)]
-    poll_until(members, lambda: shared_fairly(members, partitions), what="shared")
+
+    def is_settled() -> bool:
+        found = describe_group(cluster, group) if shared_fairly(members, partitions) else None
+        return found is not None and (found.state, len(found.members)) == ("stable", len(members))
+
+    poll_until(members, is_settled, what="shared")
 
 
 def _foreseen(owners: Owners, lost: str) -> Owners:
@@ -77,11 +86,11 @@ def test_twins_stay_together_and_every_heir_is_foreseen(
     flowlog_broker: AnyBroker, flowlog_topic: TopicFactory, members: ExitStack
 ) -> None:
     topics = [flowlog_topic(partitions=PARTITIONS) for _ in range(3)]
-    group = f"group-{uuid4().hex[:12]}"
+    cluster, group = Cluster(ClientSettings(flowlog_broker.bootstrap)), f"group-{uuid4().hex[:12]}"
     consumers = [_joined(flowlog_broker.bootstrap, "flowlog", group, topics) for _ in range(4)]
     for consumer in consumers:
         members.callback(consumer.close)
-    _settle([ConfluentMember(c) for c in consumers], topics)
+    _settle([ConfluentMember(c) for c in consumers], topics, cluster, group)
 
     while len(consumers) > 1:
         before = _owners(consumers)
@@ -92,7 +101,7 @@ def test_twins_stay_together_and_every_heir_is_foreseen(
 
         lost.close()
 
-        _settle([ConfluentMember(c) for c in consumers], topics)
+        _settle([ConfluentMember(c) for c in consumers], topics, cluster, group)
         assert _owners(consumers) == kept | foreseen
 
 
