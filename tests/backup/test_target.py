@@ -100,9 +100,10 @@ def test_an_interrupted_backup_is_invisible_and_harms_no_other(
         publish(folder, path, content)
 
     def interrupt() -> None:
-        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        with monkeypatch.context() as patch:
             patch.setattr(Folder, "publish", die_before_the_manifest)
-            site.back_up()
+            with pytest.raises(KeyboardInterrupt):
+                site.back_up()
 
     interrupt()
     assert "unfinished" in failure(capsys, "restore", site.place, "--data-dir", site.folder / "n")

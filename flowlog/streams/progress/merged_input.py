@@ -72,7 +72,7 @@ class MergedInput(InputTopic):
         self._at = 0
         rows: list[_Row] = []
         last, done, first_offset = self._last, self._done, messages[0].offset()
-        native = messages if codec and type(messages[0]) is codec.Message else None
+        is_native = codec and type(messages) is list and type(messages[0]) is codec.Message
         at = 0
         while at < len(messages):
             message = messages[at]
@@ -87,8 +87,8 @@ class MergedInput(InputTopic):
             if before and time_ms < before[0] and (before[1] >= first_offset or self._has(before)):
                 time_ms = before[0]
             rows.append((time_ms, offset, writer, message))
-            if type(native) is list and writer != UNKNOWN_WRITER:  # the rest of the writer's run
-                at = codec.take_suffixed(native, at, signature(writer), time_ms, writer, rows)
+            if is_native and writer != UNKNOWN_WRITER:  # the rest of the writer's run
+                at = codec.take_suffixed(messages, at, signature(writer), time_ms, writer, rows)
             last[writer] = rows[-1]
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None

@@ -1,8 +1,9 @@
 """What a worker needs of a cluster and of the machine.
 
 `runtime/kafka` implements these protocols with librdkafka, `runtime/direct` in whole batches, and
-`runtime/memory` in memory. The rest of the runtime knows only the protocols, so `app.test()` and the simulation run the code that a worker
-runs. Unless a method says otherwise, it raises `ClientError` when the cluster refuses or is away.
+`runtime/memory` in memory. The rest of the runtime knows only the protocols, so `app.test()` and the
+simulation run the code that a worker runs. Unless a method says otherwise, it raises `ClientError`
+when the cluster refuses or is away.
 """
 
 from __future__ import annotations

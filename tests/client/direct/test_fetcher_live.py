@@ -18,7 +18,7 @@ from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.records.native import codec
 from tests.client.direct.scripted import DEADLINE_S
 from tests.client.direct.test_fetcher import Reading, record_of
-from tests.own_broker import flowlog_broker  # noqa: F401
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
 
@@ -96,7 +96,7 @@ def compare_readers(bootstrap, parts):
 
 
 @pytest.mark.thorough
-def test_it_reads_what_librdkafka_reads(flowlog_broker, flowlog_topic):  # noqa: F811
+def test_it_reads_what_librdkafka_reads(flowlog_broker, flowlog_topic):
     bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(partitions=2)
     write_transactions(bootstrap, topic, random.Random(1))
     records = compare_readers(bootstrap, [(topic, 0), (topic, 1)])
@@ -104,7 +104,7 @@ def test_it_reads_what_librdkafka_reads(flowlog_broker, flowlog_topic):  # noqa:
 
 
 @pytest.mark.slow
-def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):  # noqa: F811
+def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):
     config = {"cleanup.policy": "compact", "segment.ms": "50", "min.cleanable.dirty.ratio": "0"}
     bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(**config)
     write_transactions(bootstrap, topic, random.Random(1))
@@ -114,7 +114,7 @@ def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):  # noqa: 
     assert len(records) > 100
 
 
-def test_a_recreated_topic_is_noticed(flowlog_broker, flowlog_topic):  # noqa: F811
+def test_a_recreated_topic_is_noticed(flowlog_broker, flowlog_topic):
     bootstrap, part = flowlog_broker.bootstrap, (flowlog_topic(), 0)
     settings = ClientSettings(bootstrap)
     write(bootstrap, part[0], [b"old"])
