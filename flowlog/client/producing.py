@@ -49,6 +49,14 @@ class ProducerLog:
         code = KafkaError.TOPIC_AUTHORIZATION_FAILED if is_denial else KafkaError._FATAL
         self.fatal = KafkaError(code, text.partition("]: ")[2])
 
+    def fail_queued(self, producer: Any) -> None:
+        """If the producer has failed for good, fail the records that it will never send.
+
+        librdkafka does that once. A record that it accepts at that moment would wait for its timeout.
+        """
+        if self.fatal is not None:
+            producer.purge(in_flight=False)
+
     def error(self, raised: Exception, topic: str) -> Exception:
         """What to raise in place of an exception from the producer."""
         return raised if self.fatal is None else writing_error(self.fatal, topic)
@@ -124,11 +132,13 @@ class RecordWriter:
         try:
             return call(timeout_s)
         except (KafkaException, SystemError) as error:
+            self._log.fail_queued(self._producer)
             raise self._log.error(error, self._topic) from None
 
     def _delivered(self, error: Any, message: Any) -> None:
         if error is not None:
-            failure = writing_error(error, self._topic)
+            cause = self._log.fatal if error.name() == "_PURGE_QUEUE" else None
+            failure = writing_error(cause or error, self._topic)
             self._note(Delivery(self._topic, message.partition(), -1, failure))
         else:
             self._note(Delivery(self._topic, message.partition(), message.offset()))

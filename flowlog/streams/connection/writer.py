@@ -116,6 +116,7 @@ class Writer:
             if self._log.fatal is None:
                 raise
             self._fatal = self._log.fatal
+        self._log.fail_queued(self._producer)
 
     def _produce(self, topic: str, record: OutgoingRecord, future: Future[Sent]) -> None:
         from confluent_kafka import KafkaException
