@@ -11,7 +11,7 @@ from typing import Final, Literal
 import msgspec
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.errors import FlowlogError
 
 from .client import VARIABLE, named_registry
@@ -103,7 +103,7 @@ def open_decoder(cluster: Cluster, stack: ExitStack, url: str | None = None) -> 
         try:
             return store.schema(schema_id)
         except ClientError as error:
-            if "AUTHORIZATION" not in error.code:
+            if error.code != NOT_ALLOWED:
                 raise
             raise ValueError(f"{error}; name the registry in {VARIABLE}") from None
 
