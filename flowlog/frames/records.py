@@ -81,15 +81,20 @@ class RecordColumns:
         is_strict = finds_new_fields or any(_has_struct(one.field.type) for one in values)
         return Plan(schema, values, is_strict, on_error)
 
-    def learn(self, raw: Any) -> None:
-        """Widen the columns to hold these records. Those that cannot be decoded are passed over."""
+    def learn(self, raw: Any) -> bool:
+        """Widen the columns to hold these records. Those that cannot be decoded are passed over.
+
+        Returns whether the values fitted at once. Their digits are not noted then.
+        """
         plan = self.plan(None, True, "null")
         with self._decoding:
             if self._fast_keys(raw) is None and self._slow_keys(raw, plan) is None:
                 self._key_type = pa.binary()
-            if self._fast_values(raw, plan) is None:
-                self.layout.learn(self._rows(raw, plan)[0])
-                self.layout.settle()
+            if self._fast_values(raw, plan) is not None:
+                return True
+            self.layout.learn(self._rows(raw, plan)[0])
+            self.layout.settle()
+            return False
 
     def mixed(self) -> list[Mixed]:
         """See `Source.mixed`."""

@@ -113,7 +113,7 @@ class TopicSource(Source):
                     " registry in FLOWLOG_REGISTRY"
                 )
         columns = RecordColumns(self.name, self._formats, self.options.key, form)
-        self._learn(columns, self.raw() if self.options.samples_all else sample)
+        self._learn(columns, self.raw if self.options.samples_all else lambda: sample)
         return columns
 
     @property
@@ -132,7 +132,7 @@ class TopicSource(Source):
 
     def learn_all(self) -> None:
         """Widen the columns to hold every record, not only the sample."""
-        self._learn(self.columns, self.raw())
+        self._learn(self.columns, self.raw)
 
     def _sample(self) -> list[Any]:
         """Compaction and aborted transactions leave holes, so the window grows until it has values."""
@@ -156,9 +156,14 @@ class TopicSource(Source):
                 if (size_bytes := size_bytes + raw.nbytes) > _SAMPLE_BYTES:
                     return
 
-    def _learn(self, columns: RecordColumns, batches: Iterable[Any]) -> None:
-        for raw in batches:
-            columns.learn(raw)
+    def _learn(self, columns: RecordColumns, read: Callable[[], Iterable[Any]]) -> None:
+        """A new type for fractions may not hold the numbers that fitted the old: then it reads again."""
+        while True:
+            fitted = {field for raw in read() if columns.learn(raw) for field in columns.schema}
+            kinds = {field.name: field.type for field in columns.schema}
+            changed = [str(kinds[one.name]) for one in fitted if kinds[one.name] != one.type]
+            if not any("double" in kind or "decimal" in kind for kind in changed):
+                break
         if renamed := columns.layout.renamed():
             names = ", ".join(f'{key!r} is the column "{name}"' for key, name in renamed.items())
             self._watch.warnings[f"names {self.name}"] = f"in {self.name}, the field {names}"
@@ -204,7 +209,7 @@ class TopicSource(Source):
         except MisfitError as misfit:
             raise ColumnsChangedError(
                 f"the columns of {self.name} were taken from a sample, but {misfit}",
-                lambda: self._learn(self.columns, self.raw(selection)),
+                lambda: self._learn(self.columns, partial(self.raw, selection)),
             ) from None
         finally:
             self.warn_of_bad_records(plan)

@@ -1,5 +1,6 @@
 """A topic as Arrow batches, by the direct client and by librdkafka."""
 
+from decimal import Decimal
 from uuid import uuid4
 
 import pyarrow as pa
@@ -9,7 +10,7 @@ from confluent_kafka import TopicPartition
 from flowlog.client import offsets
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.errors import FlowlogError
-from flowlog.frames import raw
+from flowlog.frames import raw, topics
 from flowlog.frames.source import ColumnsChangedError, Selection
 from tests.frames.logs import START_MS, cluster_of, opened, producer_of, send, wait_until, write
 from tests.own_broker import flowlog_broker as flowlog_broker
@@ -133,3 +134,17 @@ def test_an_empty_topic_has_the_columns_of_the_record(flowlog_topic, cluster):
     with opened(cluster, flowlog_topic()) as (source, _):
         table = source.read_all()
     assert (len(table), table.schema.field("_offset").type) == (0, pa.int64())
+
+
+@pytest.mark.parametrize("numbers", [["1", str(2**60), "0.5"], ["0.5", "0.0000001", f"{2**60}"]])
+def test_a_sample_of_all_records_holds_the_numbers_of_every_batch(
+    flowlog_broker, flowlog_topic, cluster, monkeypatch, numbers
+):
+    def one_by_one(*arguments):
+        for batch in raw.read_raw(*arguments):
+            yield from (batch[at : at + 1] for at in range(len(batch)))
+
+    monkeypatch.setattr(topics, "read_raw", one_by_one)
+    write(flowlog_broker, topic := flowlog_topic(), [f'{{"n":{n}}}'.encode() for n in numbers])
+    with opened(cluster, topic, samples_all=True) as (source, _):
+        assert [batch["n"][0].as_py() for batch in source.scan()] == list(map(Decimal, numbers))
