@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, NamedTuple, TypedDict
+from typing import Annotated, List, NamedTuple, TypedDict  # noqa: UP035
 from uuid import UUID
 
 import msgspec
@@ -114,6 +114,10 @@ class Rich(msgspec.Struct):
     either: int | str
 
 
+class Bare(msgspec.Struct):
+    items: List  # noqa: UP006
+
+
 class Model(pydantic.BaseModel):
     name: str = pydantic.Field(alias="Name")
     sizes: list[int]
@@ -137,6 +141,7 @@ VALUES = {
     "renamed": (Renamed, [Renamed(long_name="x"), Renamed(long_name="", note="n")]),
     "pydantic": (Model, [Model(Name="a", sizes=[1, 2])]),
     "typed dict": (Row, [{"name": "a", "share": None}, {"name": "b", "share": float("inf")}]),
+    "bare list": (Bare, [Bare([1, "a"])]),
     "int": (int, [0, -(2**63), 2**63 - 1]),
     "str": (str, ["", "é"]),
     "avro": (fl.avro(Click), [Click("a", 1)]),

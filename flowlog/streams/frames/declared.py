@@ -33,7 +33,7 @@ def cell_of(declared: Any, *around: Any) -> Cell:
             from .protobuf import message_cell
 
             return message_cell(kind.DESCRIPTOR)
-        if typing.get_origin(kind) is list:
+        if typing.get_origin(kind) is list and typing.get_args(kind):
             return list_cell(cell_of(typing.get_args(kind)[0], *around), (list, tuple))
         if fields_of(kind):
             return _class_cell(kind, around)
