@@ -18,7 +18,7 @@ from .session import Cells, Query, Result
 POLL_S: Final = 0.25
 RERUN_S: Final = 1.0
 """The least pause before a query reads all its records again. A slow one pauses as long as it ran."""
-_CLOCK: Final = re.compile(r"(?i)\b(now|today|current_\w+|localtime\w*|get_current_\w+)\b")
+_CLOCK: Final = re.compile(r"(?i)\b(now|ago|today|current_\w+|localtime\w*|get_current_\w+)\b")
 
 
 def follow(
@@ -45,7 +45,11 @@ def follow(
             with query.run(cells) as result:
                 is_whole = not (query.needs.is_row_by_row and _reads_one_topic(query))
                 rows = None if result.rest else list(result.held)
-                if was_shown := not is_whole or rows is None or rows != shown:
+                if is_whole:
+                    was_shown = rows is None or rows != shown
+                else:  # A header must wait for the columns.
+                    was_shown = rows != [] or not query.catalog.topics[0].is_blank
+                if was_shown:
                     show(result, is_whole)
                 shown = rows
         except FlowlogError as error:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from flowlog.errors import FlowlogError
 from flowlog.frames.layout import is_json
 from flowlog.frames.source import EVERYTHING, Batches, Source
 from flowlog.frames.topics import TopicSource
@@ -18,6 +19,10 @@ from .needs import Needs, find_needs, selection_of
 
 UNREAD: Final = "flowlog has not read this column"
 """The error if DuckDB uses a column that its plan did not, so that no wrong value can stand in."""
+_OWN_VIEW: Final = (
+    "select database_name from duckdb_views()"
+    " where schema_name = ? and view_name = ? and contains(sql, ?)"
+)
 
 
 class Views:
@@ -103,9 +108,16 @@ class Views:
             self._reader.close()
 
     def drop(self) -> None:
-        """Before a commit."""
+        """Before a commit. Raises SQL_ERROR if the statement has replaced one."""
         for number, place in enumerate(self._sources):
-            self._connection.execute(f"drop view if exists {quoted(*place)}")
+            found = self._connection.execute(_OWN_VIEW, [*place, f"_flowlog_{number}"]).fetchall()
+            if not found:
+                raise FlowlogError(
+                    f"{place[1]} cannot be replaced by a statement that reads it",
+                    code="SQL_ERROR",
+                    hint="choose another name",
+                )
+            self._connection.execute(f"drop view {quoted(found[0][0], *place)}")
             self._connection.unregister(f"_flowlog_{number}")
         for app in {app for app, _ in self._sources} - {MAIN}:
             self._connection.execute(f"drop schema {quoted(app)}")

@@ -46,6 +46,7 @@ def ask(cluster):
         ("select n from Twin", [(1,)]),
         ("create view v as from clicks; select max(n) from v", [(99,)]),
         ("create table t as from clicks where n < 2; select count(*) from t", [(2,)]),
+        ("create temp table clicks as from clicks where n < 2; select count(*) from clicks", [(2,)]),
         ("pivot (select page from clicks) on page", [(34, 33, 33)]),
         ("select sum(n) from drifting", [(2999.5,)]),
         ("select max(rare) from drifting", [("x",)]),
@@ -97,6 +98,11 @@ def test_a_column_that_the_plan_missed_is_read_after_all(ask, monkeypatch):
         ("from clicks where n = 1 and from = 'x'", "syntax error", 'double quotes: "from"'),
         ("from clicks order by order", "syntax error", 'needs double quotes: "order"'),
         ("from Twin, twin", "cannot name both", ""),
+        (
+            "create or replace view clicks as from clicks limit 1",
+            "cannot be replaced",
+            "another name",
+        ),
         ("from TWIN", "could be Twin or twin", ""),
         ("select page::int from clicks", "Could not convert string '/", ""),
         ("select sum(n) from broken", "offset 1 of broken-0 cannot be decoded", "--on-error null"),
@@ -183,3 +189,35 @@ def test_a_followed_query_shows_new_rows_or_its_new_result(
     with pytest.raises(EnoughError), ask.session.query(text.format(f'"{topic}"')) as query:
         following.follow(cluster, query, "typed", show, write_more)
     assert shown == results
+
+
+def test_a_followed_topic_shows_no_columns_until_it_has_some(
+    flowlog_broker, flowlog_topic, cluster, ask, monkeypatch
+):
+    monkeypatch.setattr(following, "POLL_S", 0.01)
+    topic = flowlog_topic()
+
+    def show(result, is_whole):
+        assert "n" in result.names  # A CSV's header cannot change.
+        raise EnoughError
+
+    with pytest.raises(EnoughError), ask.session.query(f'from "{topic}"') as query:
+        following.follow(
+            cluster, query, "flat", show, lambda: write(flowlog_broker, topic, [{"n": 1}])
+        )
+
+
+@pytest.mark.parametrize("time", ["now()", "ago(interval 1 hour)"])
+def test_a_followed_query_that_uses_the_clock_needs_no_new_records(cluster, ask, monkeypatch, time):
+    monkeypatch.setattr(following, "RERUN_S", 0.01)
+    monkeypatch.setattr(following, "_wait_for_records", lambda *_, **__: pytest.fail("it waits"))
+    shown = []
+
+    def show(result, is_whole):
+        shown.append(result)
+        if len(shown) == 2:
+            raise EnoughError
+
+    text = f"select count(*), {time} from clicks"
+    with pytest.raises(EnoughError), ask.session.query(text) as query:
+        following.follow(cluster, query, "text", show, lambda: None)
