@@ -31,15 +31,18 @@ _OF_WINDOWS: Final = {"_window_start": "start", "_window_end": "end", "_closed":
 _TYPES: Final = {"_partition": pa.int32(), "_closed": pa.bool_()}
 
 
-def find_tables(cluster: Cluster) -> dict[tuple[str, str], str]:
-    """The address of a worker, by app and table, for all apps with a worker that answers."""
-    return {
+def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], str], dict[str, str]]:
+    """The address of a worker, by app and table; and by app, why none of its workers answers."""
+    apps = read_apps(cluster)
+    addresses = {
         (app.app, table.name): worker.address
-        for app in read_apps(cluster)
+        for app in apps
         for worker in app.workers
         if worker.report
         for table in worker.report.graph.tables
     }
+    silent = [app for app in apps if app.workers and not any(one.report for one in app.workers)]
+    return addresses, {app.app: app.workers[0].problem for app in silent}
 
 
 def open_table(

@@ -73,10 +73,14 @@ class Catalog:
         return self._cluster.topic_names()
 
     @cached_property
-    def _workers(self) -> dict[Place, str]:
+    def _apps(self) -> tuple[dict[Place, str], dict[str, str]]:
         from flowlog.frames.tables import find_tables
 
         return find_tables(self._cluster)
+
+    @property
+    def _workers(self) -> dict[Place, str]:
+        return self._apps[0]
 
     @property
     def topics(self) -> list[TopicSource]:
@@ -94,7 +98,7 @@ class Catalog:
         self.sources = {(MAIN, one.name): one for one in self.topics}
         self._copies.clear()
         self._stack.close()
-        vars(self).pop("_workers", None)
+        vars(self).pop("_apps", None)
         return had_tables
 
     def open_dotted(self, text: str) -> None:
@@ -118,7 +122,7 @@ class Catalog:
             if place not in self.sources:
                 return self._open_table(place, place)
         if schema is not None or any(_same(place, (MAIN, name)) for place in self.sources):
-            raise self._missing(name if schema is None else f"{schema}.{name}")
+            raise self._missing(schema, name)
         topics = [one for one in self.topic_names if one.lower() == name.lower()]
         if name in topics or len(topics) == 1:
             return self._open_topic(name if name in topics else topics[0], text)
@@ -127,7 +131,7 @@ class Catalog:
             return self._open_table((MAIN, name), tables[0])
         if meanings := [*map(as_typed, topics), *(as_typed(*one) for one in tables)]:
             raise FlowlogError(f"{name} could be {' or '.join(meanings)}", code="SQL_ERROR")
-        raise self._missing(name)
+        raise self._missing(None, name)
 
     def _tables(self, name: str, apps: Iterable[str] | None) -> list[Place]:
         return [
@@ -158,19 +162,26 @@ class Catalog:
             )
         self.sources[place] = self._copies[table]
 
-    def _missing(self, name: str) -> FlowlogError:
-        if (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
+    def _missing(self, app: str | None, name: str) -> FlowlogError:
+        if app is not None:
+            name = f"{app}.{name}"
+        elif (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
             return refusal
         known = {one: as_typed(one) for one in self.topic_names}
         for place in self._workers:
             known |= dict.fromkeys((place[1], ".".join(place)), as_typed(*place))
-        close = get_close_matches(name, known, n=1)
+        hints = [f"did you mean {known[one]}?" for one in get_close_matches(name, known, n=1)]
+        hints += [
+            f"the worker of {one} cannot be asked for its tables: {problem}"
+            for one, problem in self._apps[1].items()
+            if app is None or one.lower() == app.lower()
+        ][:1]
         return FlowlogError(
             f"there is no topic or table {name!r}",
             code="SQL_ERROR",
-            hint=f"did you mean {known[close[0]]}?"
-            if close
-            else "SHOW TABLES lists them; the tables of an app need a running worker",
+            hint="; ".join(reversed(hints))
+            or "SHOW TABLES lists them; the tables of an app need a running worker, and with ACLs"
+            " Describe on its group and its input topics",
         )
 
 

@@ -38,7 +38,9 @@ SMALL_RECORDS: Final = 200_000
 _BATCH_ROWS: Final = 2048
 _SHOW_TABLES: Final = re.compile(r"(?i)(\s|--.*\n)*show\s+(all\s+)?tables[\s;]*(--.*\s*)?")
 _NESTED: Final = re.compile(r"(?s)(STRUCT|TUPLE|MAP)\(.*|.*\]")
-_NOT_IN_PARQUET: Final = re.compile(r"\b(INTERVAL|VARIANT|UNION|BIT|BIGNUM|TIME WITH TIME ZONE)\b")
+_NOT_IN_PARQUET: Final = re.compile(
+    r"\b(INTERVAL|VARIANT|UNION|BIT|BIGNUM|UHUGEINT|TIME WITH TIME ZONE)\b"
+)
 
 
 @dataclass(slots=True)

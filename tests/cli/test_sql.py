@@ -61,6 +61,14 @@ def test_json_and_parquet_keep_the_values(ask, tmp_path):
     assert pyarrow.parquet.read_table(path).to_pylist() == expected
 
 
+def test_numbers_that_a_format_lacks_are_written_as_text(ask, tmp_path):
+    text = """select 1 / 0 a, [-1 / 0, 0 / 0, 1] b, {'NaN': '\\", NaN'} c"""
+    expected = {"a": "Infinity", "b": ["-Infinity", "NaN", 1], "c": {"NaN": '\\", NaN'}}
+    assert json.loads(ask("sql", "-o", "json", text)) == [expected]
+    ask("sql", "--file", str(path := tmp_path / "n.parquet"), f"select {2**127}::uhugeint n")
+    assert pyarrow.parquet.read_table(path).to_pylist() == [{"n": str(2**127)}]
+
+
 def test_exports_have_nested_values_as_json_and_mixed_ones_as_text(
     run, flowlog_broker, flowlog_topic, tmp_path
 ):
@@ -186,7 +194,10 @@ def hourly(count: int, note: dict) -> int:
 
 
 @pytest.mark.thorough
-def test_the_tables_of_an_app_can_be_joined_with_topics(run, ask, flowlog_broker, tmp_path):
+def test_the_tables_of_an_app_can_be_joined_with_topics(
+    run, ask, flowlog_broker, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("FLOWLOG_HTTP_TOKEN", "t" * 32)
     (tmp_path / "app.py").write_text(APP)
     worker = WorkerProcess(f"{tmp_path}/app.py:app", flowlog_broker.bootstrap, tmp_path, "w", {})
     worker.start()
@@ -204,5 +215,8 @@ def test_the_tables_of_an_app_can_be_joined_with_topics(run, ask, flowlog_broker
         text = """select n, l.value, hour(h._window_end) h from notes
             join "my-app".lengths l using (_key) join "my-app".hourly h using (_key) order by n"""
         assert ask("sql", "-o", "csv", text) == f"n,value,h\n-3,5,23\n{2**62},4,23\n,0,23\n"
+        monkeypatch.delenv("FLOWLOG_HTTP_TOKEN")
+        for name in '"my-app".lengths', "lengths":
+            assert "needs a token" in run("sql", "-b", flowlog_broker.bootstrap, f"from {name}")[2]
     finally:
         worker.stop()

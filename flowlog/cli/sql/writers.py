@@ -21,6 +21,8 @@ CELL_MAX: Final = 60
 _MEASURED_ROWS: Final = 10_000
 _ROW_GROUP_BYTES: Final = 32 << 20
 _NUMBER: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|FLOAT|DOUBLE|DECIMAL\(.*\)")
+_NOT_FINITE: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|-?(?:NaN|Infinity)')
+"""DuckDB writes these bare, which is not JSON. The group passes over a string."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +170,8 @@ class JsonLinesWriter(Writer):
         rows = pc.binary_join_element_wise(*parts, "}", "")
         # In JSON that is passed through, a line break can only be white space.
         found: list[str] = pc.replace_substring_regex(rows, "[\r\n]", " ").to_pylist()
+        if pc.any(pc.match_substring_regex(rows, "NaN|Infinity")).as_py():
+            found = [_NOT_FINITE.sub(lambda m: m[1] or f'"{m[0]}"', row) for row in found]
         return list(map(_printable_json, found)) if self._style.is_shown else found
 
 
