@@ -11,6 +11,7 @@ import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
+from struct import Struct
 from typing import Final
 
 import anyio
@@ -37,17 +38,19 @@ from flowlog.broker.storage.unfinished_restore import RESTORE_UNFINISHED
 from flowlog.broker.transactions.requests import Filters
 from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError, KafkaError
-from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, LENGTH_PREFIX_BYTES, MAGIC
+from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC
 from flowlog.records.builder import seal
 
 from .cut import image_of
 from .folder import open_private, sync_folder, try_lock
-from .manifest import Manifest, PartitionCopy, Piece
+from .manifest import Manifest, Piece
 from .target import Progress, Target
 
 MARKERS_S: Final = 60.0
 GAP_MAX: Final = 2**30
 """The offsets of one empty batch."""
+_PLACE: Final = Struct(">qii")
+"""A batch's base offset, length and leader epoch."""
 _NOT_DATA: Final = {RESTORE_UNFINISHED, "lost+found"}
 
 
@@ -180,41 +183,53 @@ async def _write_logs(
             for piece in copy.pieces:
                 _append_piece(log, target, piece, progress, node.clock.now_ms())
                 await anyio.lowlevel.checkpoint()  # Ctrl-C
-            _fill_to_end(log, copy, partition.leader_epoch, node.clock.now_ms())
+            epoch, now_ms = partition.leader_epoch, node.clock.now_ms()
+            _fill(log, end_offset=copy.end_offset, leader_epoch=epoch, now_ms=now_ms)
             log.delete_records_before(copy.start_offset)
 
 
 def _append_piece(
     log: PartitionLog, target: Target, piece: Piece, progress: Progress, now_ms: int
 ) -> None:
-    chunks, rest = target.read(piece), b""
-    for chunk in chunks:
-        batches = rest + chunk
-        size_bytes = _whole_bytes(batches)
-        try:
-            log.append_as_follower(memoryview(batches)[:size_bytes], now_ms=now_ms)
-        except KafkaError as error:
-            raise target.damaged(piece, f"is damaged: {error}") from None
-        rest = batches[size_bytes:]
+    rest = memoryview(b"")
+    for chunk in target.read(piece):
+        rest = memoryview(bytes(rest) + chunk)
+        while size_bytes := _run_bytes(rest):
+            base_offset, _, leader_epoch = _PLACE.unpack_from(rest)
+            if base_offset >= piece.end_offset:
+                raise target.damaged(piece, f"has offset {base_offset}, which is beyond its end")
+            if base_offset - log.log_end_offset >= GAP_MAX:
+                _fill(log, end_offset=base_offset, leader_epoch=leader_epoch, now_ms=now_ms)
+            try:
+                log.append_as_follower(rest[:size_bytes], now_ms=now_ms)
+            except KafkaError as error:
+                raise target.damaged(piece, f"is damaged: {error}") from None
+            rest = rest[size_bytes:]
         progress.done_bytes += len(chunk)
     if rest or log.log_end_offset != piece.end_offset:
         raise target.damaged(piece, f"ends at offset {log.log_end_offset}, not {piece.end_offset}")
 
 
-def _whole_bytes(batches: bytes) -> int:
-    """The size of the batches that are not cut short. A damaged length ends them too."""
-    position = 0
-    while True:
-        length = int.from_bytes(batches[position + 8 : position + LENGTH_PREFIX_BYTES])
+def _run_bytes(batches: memoryview) -> int:
+    """The size of the first batches, up to one that is cut short, damaged in length, or far ahead."""
+    position = far_offset = 0
+    while position + HEADER_BYTES <= len(batches):
+        base_offset, length, _ = _PLACE.unpack_from(batches, position)
         end = position + LENGTH_PREFIX_BYTES + length
-        if length < BATCH_LENGTH_MIN or end > len(batches):
-            return position
+        if not position:
+            far_offset = base_offset + GAP_MAX
+        if length < BATCH_LENGTH_MIN or end > len(batches) or base_offset >= far_offset:
+            break
         position = end
+    return position
 
 
-def _fill_to_end(log: PartitionLog, copy: PartitionCopy, leader_epoch: int, now_ms: int) -> None:
-    """Brokers do not serve the batches that compaction has emptied; their offsets stay used."""
-    while (count := min(copy.end_offset - log.log_end_offset, GAP_MAX)) > 0:
+def _fill(log: PartitionLog, *, end_offset: int, leader_epoch: int, now_ms: int) -> None:
+    """Stand in for the batches that compaction has emptied, which brokers do not serve.
+
+    At the log's end their offsets must stay used. Elsewhere, no segment could span a longer gap.
+    """
+    while (count := min(end_offset - log.log_end_offset, GAP_MAX)) > 0:
         place = log.log_end_offset, BATCH_LENGTH_MIN, leader_epoch
         empty = bytearray(HEADER.pack(*place, MAGIC, 0, 0, count - 1, -1, -1, -1, -1, -1, 0))
         seal(empty)
