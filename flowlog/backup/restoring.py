@@ -246,14 +246,29 @@ async def _end_transactions(config: BrokerConfig) -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(coordinators.run)
             await coordinators.load_all()
-            await _wait_for_markers(coordinators)
-            await coordinators.load_after_loss()
-            await _wait_for_markers(coordinators)
+            await _fence_all(coordinators)
             coordinators.shutdown()
             tasks.cancel_scope.cancel()
         for partition in node.partitions:
             if partition.log.producers.transactions.open:
                 raise _unended(f"a transaction in {partition.log.name}")
+
+
+async def _fence_all(coordinators: Coordinators) -> None:
+    """A producer gets a new id only once its transaction has ended, which may take a second round."""
+
+    def names_by_id() -> dict[int, str]:
+        listed = coordinators.transactions.list_transactions(Filters())
+        return {transaction.producer_id: name for name, transaction in listed}
+
+    await _wait_for_markers(coordinators)
+    old = names_by_id()
+    for _ in range(2):
+        await coordinators.load_after_loss()
+        await _wait_for_markers(coordinators)
+        if not (left := old.keys() & names_by_id().keys()):
+            return
+    raise FlowlogError(f"the producer {old[min(left)]!r} could not be fenced", hint="-v shows why")
 
 
 async def _wait_for_markers(coordinators: Coordinators) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from pathlib import Path
 
@@ -12,10 +13,14 @@ from flowlog.backup.places import open_store
 from flowlog.backup.taking import take_backup
 from flowlog.backup.target import Target
 from flowlog.broker.embedded import Broker
+from flowlog.broker.storage.log_manager import LogManager
+from flowlog.broker.transactions import markers
 from flowlog.cli.main import main
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.ports import free_port
+from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, MAGIC
+from flowlog.records.builder import seal
 from tests.backup.site import FEW_SHARDS, Site, committed, numbered, read
 from tests.e2e.clients.confluent import ConfluentClient
 from tests.e2e.clients.sharing import Verdict, join_share_group, poll_shared
@@ -82,6 +87,59 @@ def test_an_open_transaction_is_aborted_and_its_producer_cannot_commit_a_part(
             producer.commit_transaction(30)
         site.send("events", [("key", "later")])
         assert [row.value for row in read(broker.bootstrap, "events")] == [b"committed", b"later"]
+
+
+def test_a_producer_whose_abort_takes_long_loses_its_id_too(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The abort's higher epoch does not fence it: it may have reached that epoch since the cut."""
+
+    def producer_id(bootstrap: str) -> int:
+        capsys.readouterr()
+        assert main(["txn", "list", "-b", bootstrap, "-o", "json"]) == 0
+        [row] = json.loads(capsys.readouterr().out)
+        return int(row["producer_id"])
+
+    site.run("topics", "create", "flushed", "-c", "flush.messages=1")
+    producer = Producer({"bootstrap.servers": site.bootstrap, "transactional.id": "t"})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce("flushed", "first half")
+    assert producer.flush(30) == 0
+    site.back_up()
+
+    monkeypatch.setattr(markers, "WAIT_SECONDS", 0)
+    with site.restored() as bootstrap:
+        assert producer_id(bootstrap) != producer_id(site.bootstrap)
+
+
+def test_a_log_with_billions_of_compacted_offsets_comes_back(tmp_path: Path) -> None:
+    """A segment spans at most 2^31 offsets, and brokers skip the empty batches that end them."""
+    with Broker(data_dir=tmp_path / "broker") as broker:
+        site = Site(broker.bootstrap, tmp_path)
+        site.run("topics", "create", "table", "-p", "2", "-c", "cleanup.policy=compact")
+        site.send("table", [("old", "1")], partition=0)
+        copies = site.back_up().partitions
+    logs = LogManager.open([tmp_path / "broker"])
+    for copy in copies:
+        log = logs.get(*copy.key) or logs.create(copy.topic, *copy.key)
+        for _ in range(3):
+            at = log.log_end_offset + 2**30
+            empty = bytearray(HEADER.pack(at, BATCH_LENGTH_MIN, 0, MAGIC, 0, 0, 0, *[-1] * 5, 0))
+            seal(empty)
+            log.append_as_follower(empty, now_ms=1)
+            log.roll()
+    logs.close()
+    with Broker(data_dir=tmp_path / "broker") as broker:
+        site.bootstrap = broker.bootstrap
+        for partition in range(2):
+            site.send("table", [("new", "1")], partition=partition)
+        site.back_up()
+        expected = read(broker.bootstrap, "table")
+
+    assert [row.offset > 2**31 for row in expected] == [False, True, True]
+    with site.restored() as bootstrap:
+        assert read(bootstrap, "table") == expected
 
 
 @pytest.mark.thorough
