@@ -32,6 +32,9 @@ from flowlog.broker.controller.records import (
 from flowlog.broker.controller.snapshot import Snapshot, SnapshotId, image_records
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.node import SILENT_PRODUCERS, Node
+from flowlog.broker.storage.files.file_system import TEMPORARY_SUFFIX
+from flowlog.broker.storage.files.names import parse_directory_name
+from flowlog.broker.storage.inspect.verify import KNOWN_FILES
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.unfinished_restore import RESTORE_UNFINISHED
@@ -40,6 +43,7 @@ from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError, KafkaError
 from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC
 from flowlog.records.builder import seal
+from flowlog.text_files import data_path
 
 from .cut import image_of
 from .folder import open_private, sync_folder, try_lock
@@ -72,13 +76,14 @@ def restore(
     progress.total_bytes = manifest.size_bytes - manifest.metadata.size_bytes
     target.check_present(manifest)
     image = image_of(b"".join(target.read(manifest.metadata)))
-    data_dir = data_dir.absolute()
+    data_dir = data_path(data_dir).absolute()
     if "," in str(data_dir):
         raise ConfigError(
             "a restore fills one data directory", hint="the broker can be given more afterwards"
         )
     own = {"log.dirs": str(data_dir), "node.id": str(node_id)}
     config = BrokerConfig.from_properties(own)
+    data_dir = config.data_dir  # The setting loses trailing spaces.
     with _unfinished(data_dir):
         if (free_bytes := shutil.disk_usage(data_dir).free) < manifest.size_bytes:
             raise ConfigError(
@@ -95,14 +100,18 @@ def _unfinished(data_dir: Path) -> Iterator[None]:
     """Mark the directory while the block runs, and after it has failed."""
     data_dir.mkdir(0o700, parents=True, exist_ok=True)
     names, mark = set(os.listdir(data_dir)), data_dir / RESTORE_UNFINISHED
-    if names - _NOT_DATA and RESTORE_UNFINISHED not in names:
-        raise ConfigError(f"{data_dir} is not empty", hint="a restore needs a new data directory")
+    left = set(filter(_is_of_a_broker, names)) if RESTORE_UNFINISHED in names else set()
+    if others := names - left - _NOT_DATA:
+        raise ConfigError(
+            f"{data_dir} is not empty: it has {min(others)!r}",
+            hint="a restore needs a new data directory",
+        )
     with open_private(mark) as file:
         if not try_lock(file):
             raise ConfigError(f"another restore into {data_dir} is running")
         sync_folder(data_dir)
         sync_folder(data_dir.parent)
-        for path in [data_dir / name for name in names - _NOT_DATA]:
+        for path in [data_dir / name for name in left]:
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path)
             else:
@@ -110,6 +119,11 @@ def _unfinished(data_dir: Path) -> Iterator[None]:
         yield
         mark.unlink()
         sync_folder(data_dir)
+
+
+def _is_of_a_broker(name: str) -> bool:
+    is_log = parse_directory_name(name.partition(".")[0]) is not None
+    return is_log or name.removesuffix(TEMPORARY_SUFFIX) in KNOWN_FILES
 
 
 def _write_metadata(image: MetadataImage, config: BrokerConfig) -> None:

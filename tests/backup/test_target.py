@@ -13,8 +13,9 @@ from flowlog.backup import manifest as formats
 from flowlog.backup.errors import DamagedError
 from flowlog.backup.folder import Folder
 from flowlog.backup.restoring import restore
-from flowlog.backup.target import Progress
+from flowlog.backup.target import Progress, Target
 from flowlog.broker.embedded import Broker
+from flowlog.broker.storage.unfinished_restore import RESTORE_UNFINISHED
 from flowlog.cli.main import main
 from flowlog.errors import ConfigError, FlowlogError
 from tests.backup.site import Site, after_next_cut, numbered, read
@@ -77,6 +78,28 @@ def test_no_broker_starts_on_a_failed_restore_and_it_can_be_repeated(site: Site)
         restore(site.target, manifest, folder)
     with Broker(data_dir=folder) as broker:
         assert read(broker.bootstrap, "events") == read(site.bootstrap, "events")
+
+
+def test_a_repeated_restore_deletes_nothing_that_others_have_put_there(site: Site) -> None:
+    manifest, folder = site.back_up(), site.folder / "disk"
+    folder.mkdir()
+    (folder / RESTORE_UNFINISHED).touch()
+    moved = Target(Folder(str(site.place.rename(folder / "backups"))))
+
+    with pytest.raises(ConfigError, match="is not empty: it has 'backups'"):
+        restore(moved, manifest, folder)
+    assert moved.verify(manifest, Progress()) == []
+
+
+def test_a_restore_reads_its_directory_as_a_broker_does(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    site.back_up()
+    monkeypatch.setenv("HOME", str(site.folder))
+    monkeypatch.chdir(site.folder)
+    assert main(["restore", "target", "--data-dir=~/new"]) == 0
+    assert (site.folder / "new" / "meta.properties").exists()
+    assert "is not empty" in failure(capsys, "restore", "target", "--data-dir", "new ")
 
 
 def test_offsets_of_emptied_batches_at_the_end_stay_used(site: Site) -> None:
