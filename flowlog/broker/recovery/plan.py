@@ -127,12 +127,14 @@ def make_plan(given: Sequence[Survey]) -> Plan:
         for copy in survey.copies:
             copies.setdefault((copy.topic_id, copy.partition), {})[survey.node_id] = copy
     nodes = [first.node_id, *(one.node_id for one in surveys if one is not first)]
+    with_disks = {one.node_id for one in surveys if _is_registered_folder(one, image)}
     partitions = tuple(
         _plan_partition(
             topic,
             one,
             copies.get((topic.topic_id, one.index), {}),
             nodes,
+            with_disks=set(nodes) if topic.topic_id in unwritten else with_disks,
             is_known=(topic.topic_id, one.index) in known or topic.topic_id in unwritten,
             now_ms=now_ms,
         )
@@ -243,12 +245,20 @@ def _add_topics(
     return {topic_id for topic_id, _ in unwritten}
 
 
+def _is_registered_folder(survey: Survey, image: MetadataImage) -> bool:
+    """False for a node that was started on a new disk: the metadata describes its old one."""
+    before = image.brokers.get(survey.node_id)
+    known = set(before.directories if before else ())
+    return not known or not known.isdisjoint(survey.directory_ids)
+
+
 def _plan_partition(
     topic: TopicImage,
     old: PartitionImage,
     copies: Mapping[int, Copy],
     nodes: Sequence[int],
     *,
+    with_disks: set[int],
     is_known: bool,
     now_ms: int,
 ) -> PartitionPlan:
@@ -261,7 +271,7 @@ def _plan_partition(
     replicas = [node for node in old.replicas if node in nodes]  # An empty log has no folder.
     leader = next(iter((*ranked, *replicas, *nodes)))
     unreadable = {node for node, copy in copies.items() if copy.end_offset == UNREADABLE}
-    complete = {*old.isr, *old.elr}.intersection(nodes)
+    complete = {*old.isr, *old.elr} & with_disks
     if leader in unreadable or (leader in copies and copies[leader].has_damage):
         state = State.DAMAGED
     elif not is_known:
