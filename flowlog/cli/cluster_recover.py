@@ -13,6 +13,7 @@ import click
 
 from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError
+from flowlog.text_files import data_path
 
 from . import options
 from .commands import LocalCommand, confirm
@@ -96,7 +97,7 @@ def command(
     if survey_files and properties:
         raise click.UsageError("give -X with --save: the surveys carry the settings")
     chosen, files = options.current(), OsFiles()
-    paths = [os.path.abspath(path.strip()) for path in data_dir.split(",")]
+    paths = [os.path.abspath(data_path(path.strip())) for path in data_dir.split(",")]
     plan = applying.unfinished(files, paths)
     is_begun = plan is not None
     if plan is None:

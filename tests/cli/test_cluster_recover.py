@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from flowlog.broker.controller.metadata_log import TOPIC_ID
+from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.controller.offline_log import RECOVERY_UNFINISHED
 from flowlog.broker.embedded import Broker
 from flowlog.broker.recovery import apply
@@ -23,6 +23,7 @@ from flowlog.broker.recovery.survey import Survey, opened, take_survey
 from flowlog.broker.storage.files.file_system import FileSystem, replace_file
 from flowlog.broker.storage.files.names import directory_name
 from flowlog.broker.storage.files.os_file_system import OsFiles
+from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import AppendOrigin
 from flowlog.broker.transactions.records import encode_value
 from flowlog.broker.transactions.transaction import TransactionState
@@ -121,7 +122,7 @@ def decide_commit(folder: Path) -> None:
 
 
 def test_a_running_broker_a_single_one_and_other_folders_are_refused(
-    run: Run, tmp_path: Path
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refusal(path: Path, *more: str) -> str:
         code, _, err = run("cluster", "recover", str(path), "--apply", "--yes", *more)
@@ -135,6 +136,8 @@ def test_a_running_broker_a_single_one_and_other_folders_are_refused(
     with Broker(data_dir=data):
         assert "in use" in refusal(data)
     assert "QUORUM_NOT_LOST" in refusal(data)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert "QUORUM_NOT_LOST" in refusal(Path("~/data"))
     assert "junk.json" in refusal(data, "--with", str(tmp_path / "junk.json"))
     (junk := tmp_path / "junk.json").write_text('{"format": 1')
     assert "is not a survey" in refusal(data, "--with", str(junk))
@@ -148,6 +151,19 @@ def test_a_running_broker_a_single_one_and_other_folders_are_refused(
     assert "belongs to cluster" in refusal(data, *both)
     assert "none of the surveys" in refusal(data, *both[2:])
     assert "two surveys" in refusal(data, *both[:2], *both[:2])
+
+
+@pytest.mark.slow
+def test_a_node_with_a_new_disk_is_not_in_sync(folders: dict[int, Path], tmp_path: Path) -> None:
+    survivor = survey(folders[4])
+    empty = LogManager.open([tmp_path / "new"], node_id=1, cluster_id=survivor.cluster_id)
+    empty.create(TOPIC, TOPIC_ID, 0).segments.active.log.ensure_created()
+    empty.close()
+
+    def lost(*surveys: Survey) -> int:
+        return sum(one.state is State.LOST for one in make_plan(surveys).partitions)
+
+    assert lost(survivor, survey(tmp_path / "new")) == lost(survivor) == 3
 
 
 @pytest.mark.slow
