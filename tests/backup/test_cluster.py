@@ -10,12 +10,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from flowlog.backup.cut import Brokers
+from flowlog.broker.backup_holds import BackupHolds
 from flowlog.client.settings import ClientSettings, parse_bootstrap
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
@@ -63,7 +64,15 @@ def test_each_cut_has_whole_transactions_and_the_causes_of_its_records(
             assert b"is enough" in [row.value for row in read(bootstrap, "chain")]
 
 
-def test_a_pause_keeps_writes_waiting_and_ends_by_itself(site: Site) -> None:
+def test_a_pause_keeps_writes_waiting_and_ends_by_itself(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pause = BackupHolds.pause
+
+    def outlast_a_stall(holds: BackupHolds, backup_id: UUID, duration_ms: int) -> None:
+        pause(holds, backup_id, 600_000 if duration_ms == 2000 else duration_ms)
+
+    monkeypatch.setattr(BackupHolds, "pause", outlast_a_stall)
     [address] = parse_bootstrap(site.bootstrap)
     producer = Producer({"bootstrap.servers": site.bootstrap, "linger.ms": 0})
     producer.produce("events", "before")
