@@ -269,7 +269,7 @@ async def _end_transactions(config: BrokerConfig) -> None:
 
 
 async def _fence_all(coordinators: Coordinators) -> None:
-    """A producer gets a new id only once its transaction has ended, which may take a second round."""
+    """A broker would start with a warning if one keeps its id. A restore fails."""
 
     def names_by_id() -> dict[int, str]:
         listed = coordinators.transactions.list_transactions(Filters())
@@ -277,12 +277,11 @@ async def _fence_all(coordinators: Coordinators) -> None:
 
     await _wait_for_markers(coordinators)
     old = names_by_id()
-    for _ in range(2):
-        await coordinators.load_after_loss()
-        await _wait_for_markers(coordinators)
-        if not (left := old.keys() & names_by_id().keys()):
-            return
-    raise FlowlogError(f"the producer {old[min(left)]!r} could not be fenced", hint="-v shows why")
+    await coordinators.load_after_loss()
+    await _wait_for_markers(coordinators)
+    if left := old.keys() & names_by_id().keys():
+        name = old[min(left)]
+        raise FlowlogError(f"the producer {name!r} could not be fenced", hint="-v shows why")
 
 
 async def _wait_for_markers(coordinators: Coordinators) -> None:

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable
+from typing import Final
 
+import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.replication.partitions import Partitions
@@ -21,6 +23,9 @@ from flowlog.broker.transactions.requests import Filters, Initialize
 from flowlog.broker.transactions.transaction import TopicPartition, TransactionState
 
 logger = logging.getLogger(__name__)
+
+FENCE_SECONDS: Final = 30.0
+"""How long a start waits for markers. A damaged partition never takes them."""
 
 
 async def abort_open_transactions(
@@ -79,8 +84,21 @@ async def _replace_producer_ids(coordinator: TransactionCoordinator) -> None:
     """Fence idle producers too: one may be in a later transaction that a restored backup lacks.
 
     A higher epoch is not enough, because the producer may have reached that epoch since.
+    A producer gets a new id only once its transaction has ended.
     """
+    deadline_s = anyio.current_time() + FENCE_SECONDS
     timeout_ms = coordinator.config.max_timeout_ms
     for transactional_id, _ in tuple(coordinator.list_transactions(Filters())):
         fence = Initialize(transactional_id, timeout_ms, takes_new_id=True)
-        await result_of(coordinator.initialize(fence))
+        while True:
+            error = (await result_of(coordinator.initialize(fence))).error
+            if error is not ErrorCode.concurrent_transactions or anyio.current_time() > deadline_s:
+                break
+            await anyio.sleep(0.01)
+        if error is not ErrorCode.none:
+            logger.warning(
+                "transactions.lost: %s cannot be fenced (%s). Restart that producer, or it may"
+                " commit a transaction whose first records are lost",
+                transactional_id,
+                error.name,
+            )
