@@ -276,7 +276,9 @@ class Member:
         except ClientError as error:
             if error.code in _FINAL:
                 raise
-            if error.code in _EVICTED:
+            # Since it dropped the member, the group may have been deleted or changed its protocol.
+            is_gone = error.code == "GROUP_ID_NOT_FOUND" and self.identity.epoch > 0
+            if is_gone or error.code in _EVICTED:
                 log.info("%s", error)
                 self._lose(Lost(self._stall) if self._has_assignment else None)
             elif not is_transient(error):

@@ -51,7 +51,7 @@ _TICKS_S: Final = (0.005, 0.05)
 """The least and the most time between two looks of the thread."""
 _RETRY_PAUSE_S: Final = 0.1
 _STALE: Final = {"ILLEGAL_GENERATION", "STALE_MEMBER_EPOCH", "FENCED_MEMBER_EPOCH"}
-_LOST: Final = shared.LOST | _STALE
+_LOST: Final = shared.LOST | _STALE | {"GROUP_ID_NOT_FOUND"}
 _TRANSIENT: Final = shared.TRANSIENT | {
     TIMED_OUT,
     "TRANSACTION_ABORTABLE",

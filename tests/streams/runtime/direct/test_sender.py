@@ -343,6 +343,14 @@ def test_a_stale_epoch_is_replaced_only_by_a_newer_one_of_the_same_member(site, 
     wait_until(lambda: site.committed() == [(1, "m")], what="the offset")
 
 
+@on_both
+def test_a_commit_to_a_group_that_is_gone_is_refused(site):
+    sender = site.sender(0)
+    site.membership = site.newest = f"{site.name}-deleted", *site.membership[1:]
+    with pytest.raises(CommitRefusedError):
+        site.commit(sender, 1)
+
+
 @thorough
 @pytest.mark.parametrize(
     ("version", "api_key", "error", "kind", "code"),
