@@ -79,8 +79,8 @@ def share_a_group(bootstrap, folder, transports, **config):
         first = first_stack.enter_context(start(0))
         send_and_check(first)
         with start(1) as second:
-            tasks = [one.worker._session.tasks for one in (first, second)]
-            second.wait_until(lambda: [len(t.running) for t in tasks] == [PARTITIONS] * 2, "shared")
+            workers = first.worker, second.worker
+            second.wait_until(lambda: {len(w.running()) for w in workers} == {PARTITIONS}, "shared")
             send_and_check(second)
             first_stack.close()
             send_and_check(second)
@@ -120,13 +120,16 @@ def test_a_call_that_holds_the_interpreter_is_redone_on_librdkafka(
             ctypes.PyDLL(None).sleep(4)
 
     name, bootstrap = f"app-{uuid4().hex[:8]}", flowlog_broker.bootstrap
-    config = {"session.timeout.ms": "2000"}
+    config, out, numbers = {"session.timeout.ms": "2000"}, f"{name}-out", []
     with RunningWorker(
         numbering(name, hold), bootstrap, tmp_path, transport="auto", **config
     ) as one:
-        with producing(bootstrap) as producer:
-            producer.produce(name, "1")
-        one.wait_until(lambda: bool(read_committed(bootstrap, f"{name}-out")), "processed")
-    assert [found.value() for found in read_committed(bootstrap, f"{name}-out")] == [b"1"]
+        # A broker that is starved itself may not drop the worker in time.
+        while "with librdkafka" not in caplog.text and len(numbers) < 5:
+            numbers.append(b"%d" % (len(numbers) + 1))
+            with producing(bootstrap) as producer:
+                producer.produce(name, "1")
+            one.wait_until(lambda: len(read_committed(bootstrap, out)) >= len(numbers), "processed")
+    assert [found.value() for found in read_committed(bootstrap, out)] == numbers
     assert "with the direct transport" in caplog.text
     assert "with librdkafka (a call held the interpreter" in caplog.text

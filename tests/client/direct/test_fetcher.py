@@ -257,9 +257,12 @@ def test_a_missing_permission_is_raised(server, log, read, where):
 
 @pytest.mark.parametrize("failure", [SILENCE, HANG_UP, ErrorCode.not_leader_or_follower])
 def test_reading_goes_on_at_a_new_leader(server, new_server, read, failure):
-    topic, successor = ScriptedTopic(server), new_server()
+    successor = new_server()
+    topic, moved = ScriptedTopic(server), ScriptedTopic(successor)
     server.nodes[2] = successor
-    topic.logs[0].write(b"a")
+    moved.id, successor.nodes, successor.topics = topic.id, server.nodes, server.topics
+    for log in topic.logs[0], moved.logs[0]:
+        log.write(b"a")
     reading = read({PART: 0})
     assert reading.values_to(1) == [b"a"]
     if isinstance(failure, ErrorCode):
@@ -267,9 +270,6 @@ def test_reading_goes_on_at_a_new_leader(server, new_server, read, failure):
     else:
         server.handlers[FETCH] = lambda _: failure
     reading.until(lambda: reading.fetcher.cut_off([PART], 0))
-    moved = ScriptedTopic(successor)
-    moved.id, successor.nodes = topic.id, server.nodes
-    moved.logs[0].write(b"a")
     moved.logs[0].write(b"b")
     server.topics = successor.topics = [topic_row("t", topic.id, (2, 1))]
     assert reading.values_to(2) == [b"b"]
