@@ -132,7 +132,7 @@ class ClientSettings:
     @property
     def reads_from_start(self) -> bool:
         """Whether a consumer of a stream app starts at the first record where it has no offset."""
-        reset = self.properties.get("auto.offset.reset", "earliest")
+        reset = str(self.properties.get("auto.offset.reset", "earliest")).strip().lower()
         return reset in ("earliest", "smallest", "beginning")
 
     def addresses(self) -> tuple[Address, ...]:

@@ -201,6 +201,12 @@ def test_nothing_is_delivered_beyond_damage_until_it_is_repaired(log, read, plac
     assert reading.values_to(3) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.parametrize(("reset", "values"), [("EARLIEST", [b"a"]), ("Latest", [])])
+def test_the_offset_reset_may_have_any_case(log, read, reset, values):
+    log.write(b"a")
+    assert read({PART: -1001}, {"auto.offset.reset": reset}).values_to(1) == values
+
+
 def test_a_batch_that_expands_too_far_is_an_error(log, read):
     log.append([Record(None, bytes(50_000))], codec=Codec.ZSTD)
     error = read({PART: 0}, {"receive.message.max.bytes": "20000"}).failure()
