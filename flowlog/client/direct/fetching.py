@@ -369,7 +369,8 @@ class Fetching:
                     self.errors.append(error)
 
     def _leave_range(self, cursor: Cursor) -> None:
-        if cursor.epoch_starts:  # A leader also says so if it does not know the epoch.
+        # A leader also says so if it does not know the epoch. If its own is older, its log is another.
+        if cursor.epoch_starts and not 0 <= self._epoch_of(cursor) < cursor.last_epoch:
             cursor.epoch_starts, cursor.retry_s = {}, -inf
         elif cursor.has_records:
             pass  # They are delivered first.

@@ -81,7 +81,7 @@ class ScriptedLog:
         elif later and later[0] < offset:
             epoch = wanted.last_fetched_epoch
             row.diverging_epoch = kinds.EpochEndOffset(epoch=epoch, end_offset=later[0])
-        elif not self.start <= offset <= self.end:
+        elif wanted.last_fetched_epoch > self.epoch or not self.start <= offset <= self.end:
             row.error_code = ErrorCode.offset_out_of_range
         elif views := [v for v in views if offset < v.next_offset <= row.last_stable_offset]:
             size_bytes = min(room_bytes, wanted.partition_max_bytes)

@@ -237,6 +237,20 @@ def test_a_truncated_log_is_read_again_from_where_it_differs(server, read):
     assert reading.jumps == [Jump(PART, 2, 1, "truncated")]
 
 
+def test_a_log_that_has_gone_back_to_an_earlier_epoch_is_reported(server, read):
+    """As after a restore from a backup, if new records have already passed the reader's offset."""
+    topic, restored = ScriptedTopic(server), ScriptedLog()
+    topic.logs[0].epoch = 5
+    topic.logs[0].write(b"lost")
+    restored.write(b"a")
+    restored.write(b"b")
+    reading = read({PART: 0})
+    assert reading.values_to(1) == [b"lost"]
+    topic.logs[0] = restored
+    assert reading.values_to(2) == [b"a", b"b"]
+    assert reading.jumps == [Jump(PART, 1, 0, "out of range")]
+
+
 def test_a_deleted_topic_is_reported_and_its_successor_is_read_from_the_start(
     server, log, read, monkeypatch
 ):
