@@ -65,18 +65,20 @@ class Fetcher:
             resets: False makes an offset that is out of range an error, instead of a jump.
             timeout_s: see `Brokers`.
         """
+        self.brokers = Brokers(settings, timeout_s=timeout_s)
+        """The caller may send its own requests there too."""
+        room_bytes = self.brokers.response_bytes_max
+        room_bytes -= min(room_bytes // 2, 2**20)  # A response has more than its records.
         partition_bytes = settings.number("fetch.message.max.bytes", 2**20)
         limits = Limits(
             wait_ms=settings.number("fetch.wait.max.ms", WAIT_MS),
-            response_bytes=settings.number("fetch.max.bytes", 8 * 2**20),
+            response_bytes=min(settings.number("fetch.max.bytes", 8 * 2**20), room_bytes),
             partition_bytes=settings.number("max.partition.fetch.bytes", partition_bytes),
             buffer_bytes=1024 * settings.number("queued.max.messages.kbytes", 16 * 1024),
             backoff_s=settings.number("fetch.error.backoff.ms", 100) / 1000,
         )
         self._backoff_s = limits.backoff_s
         self._reset = reset or (BEGINNING if settings.reads_from_start else END)
-        self.brokers = Brokers(settings, timeout_s=timeout_s)
-        """The caller may send its own requests there too."""
         self._cursors: dict[TopicPart, Cursor] = {}
         """In the order of their turns."""
         self._fetching = Fetching(

@@ -201,6 +201,12 @@ def test_nothing_is_delivered_beyond_damage_until_it_is_repaired(log, read, plac
     assert reading.values_to(3) == [b"a", b"b", b"c"]
 
 
+def test_responses_are_kept_within_what_the_client_receives(log, read):
+    for _ in range(30):
+        log.write(bytes(1000))
+    assert len(read({PART: 0}, {"receive.message.max.bytes": "20000"}).values_to(30)) == 30
+
+
 @pytest.mark.parametrize(("reset", "values"), [("EARLIEST", [b"a"]), ("Latest", [])])
 def test_the_offset_reset_may_have_any_case(log, read, reset, values):
     log.write(b"a")
