@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from flowlog.errors import FlowlogError
+from flowlog.logs import escaped, say
 
 from . import options
 from .backup import COLUMNS, opened, row_of, shown
@@ -45,5 +46,6 @@ def command(place: str, data_dir: str, number: int | None, node_id: int) -> None
     words = ["flowlog", "broker", "--data-dir", data_dir, "--node-id", str(node_id)]
     for name, value in sorted(manifest.broker_settings.items()):
         words += ["-X", f"{name}={value}"]
-    chosen.note(f"restored backup {manifest.number}. Start it with the old cluster's settings:")
-    chosen.note(f"  {shlex.join(words)}")
+    if manifest.broker_settings or not chosen.quiet:  # The default retention may delete records.
+        say(f"restored backup {manifest.number}. Start it with the old cluster's settings:")
+        say(escaped(f"  {shlex.join(words)}"))

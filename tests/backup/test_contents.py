@@ -40,7 +40,7 @@ def test_records_offsets_and_settings_come_back(
     place, data_dir = str(site.place), site.folder / "new"
 
     site.run("backup", place, "--verify")
-    assert main(["restore", place, "--data-dir", str(data_dir), "--node-id", "5"]) == 0
+    assert main(["restore", place, "--data-dir", str(data_dir), "--node-id", "5", "-q"]) == 0
     assert "--node-id 5 -X log.cleaner.backoff.ms=20" in capsys.readouterr().err
 
     def described(bootstrap: str) -> str:
