@@ -285,7 +285,7 @@ class Fetching:
         if pending.error is not None:
             for cursor in cursors:
                 cursor.is_caught_up = False
-                if pending.error.code == "UNSUPPORTED_VERSION":
+                if pending.error.code in ("UNSUPPORTED_VERSION", "RECORD_TOO_LARGE"):
                     cursor.error = pending.error
         elif pending.api_key == LIST_OFFSETS:
             by_part = {cursor.part: cursor for cursor in cursors}

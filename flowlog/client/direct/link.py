@@ -30,6 +30,8 @@ from flowlog.client.settings import Address
 
 from .dialer import Dial, Dialer
 
+GARBAGE_BYTES: Final = 2**30
+"""A larger size is taken for damage on the way, and the request may be repeated."""
 READ_BYTES: Final = 64 * 1024
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
@@ -47,7 +49,7 @@ class Pending:
     """Its `records` fields are views of the frame. The error codes in it are the caller's to check."""
     error: ClientError | None = None
     """CANNOT_CONNECT or TIMED_OUT, which `is_transient` knows; AUTH_FAILED, PROTOCOL_MISMATCH,
-    TLS_FAILED, or UNSUPPORTED_VERSION."""
+    TLS_FAILED, RECORD_TOO_LARGE or UNSUPPORTED_VERSION."""
     version: int = -1
     sent_s: float = inf
     """When its first byte was written. If it fails with inf, the broker has not seen it."""
@@ -63,6 +65,10 @@ class Pending:
 
     def fail(self, error: ClientError) -> None:
         self.is_done, self.error, self.request = True, error, None
+
+
+class _OversizedError(Exception):
+    """A response exceeds the limit. So would the next: a broker always sends a whole first batch."""
 
 
 class Link:
@@ -146,6 +152,9 @@ class Link:
                 self._read(self._connection)
             if self._unwritten and self._connection is not None:
                 self._write(self._connection)
+        except _OversizedError as error:
+            hint = "raise receive.message.max.bytes of this client (-X)"
+            self._fail(ClientError(str(error), code="RECORD_TOO_LARGE", hint=hint))
         except (OSError, EOFError) as error:
             self._lose(error)
 
@@ -289,7 +298,9 @@ class Link:
 
     def _split(self, data: memoryview) -> None:
         while len(data) >= INT32.size:
-            size = response_size(data, self._dialer.response_bytes_max)
+            size = response_size(data, max(self._dialer.response_bytes_max, GARBAGE_BYTES))
+            if size > self._dialer.response_bytes_max:
+                raise _OversizedError(f"{self.address} responds with {size:,} bytes")
             body, data = data[INT32.size : INT32.size + size], data[INT32.size + size :]
             if len(body) == size:
                 self._finish(body)

@@ -213,6 +213,13 @@ def test_the_offset_reset_may_have_any_case(log, read, reset, values):
     assert read({PART: -1001}, {"auto.offset.reset": reset}).values_to(1) == values
 
 
+def test_a_batch_beyond_what_the_client_receives_is_an_error(log, read):
+    log.write(bytes(30_000))
+    error = read({PART: 0}, {"receive.message.max.bytes": "20000"}).failure()
+    assert error.code == "RECORD_TOO_LARGE"
+    assert "receive.message.max.bytes" in error.hint
+
+
 def test_a_batch_that_expands_too_far_is_an_error(log, read):
     log.append([Record(None, bytes(50_000))], codec=Codec.ZSTD)
     error = read({PART: 0}, {"receive.message.max.bytes": "20000"}).failure()
