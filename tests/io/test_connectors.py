@@ -4,13 +4,14 @@ import asyncio
 import subprocess
 import sys
 import threading
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
 from types import SimpleNamespace
 
 import msgspec
 import pytest
+from confluent_kafka import Producer
 
 import flowlog as fl
 from flowlog.cli.topology import as_dot, as_mermaid, as_text
@@ -18,13 +19,18 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import group_lag
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import delete_topic
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.runtime.admin import lost_offsets
+from flowlog.streams.runtime.admin.creating import create
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
 from flowlog.streams.runtime.connectors.turn import Turn
+from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.streams.runtime.ports import Committed, Polled
 from tests.e2e.waiting import wait_until
+from tests.io.driving import Driver
 
 FLOWLOG = sys.executable, "-m", "flowlog"
 
@@ -147,6 +153,72 @@ def test_an_error_that_no_retry_mends_stops_the_worker(broker, tmp_path, error, 
         app.run(broker.bootstrap, state_dir=str(tmp_path), stop=threading.Event())
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("keeps_offsets", [True, False])
+def test_a_sink_writes_all_of_a_topic_that_is_made_again_during_a_write(
+    broker, tmp_path, keeps_offsets
+):
+    name, cluster = f"again-{keeps_offsets}", Cluster(ClientSettings(bootstrap=broker.bootstrap))
+    written, offsets = [], defaultdict(dict)
+
+    def make_topic(numbers):
+        create(cluster, name, 1, {})
+        producer = Producer({"bootstrap.servers": broker.bootstrap})
+        for number in numbers:
+            producer.produce(name, str(number).encode())
+        assert producer.flush(60) == 0
+
+    class Remaking(ListSink):
+        def stored_offsets(self):
+            return dict(offsets[self.run.id]) if keeps_offsets else None
+
+        def write(self, batch):
+            if not written:
+                delete_topic(cluster, name)
+                make_topic([1, 2, 3])
+            written.extend(row.value for row in batch.rows)
+            offsets[self.run.id][batch.partition] = batch.next_offset
+
+    app = fl.App(name)
+    app.topic(name, value=int).to(Remaking())
+    make_topic([0])
+    with running(app, broker, tmp_path):
+        wait_until(lambda: 3 in written, what="the new topic's last record")
+    assert (written if keeps_offsets else sorted(set(written))) == [0, 1, 2, 3]
+
+
+def test_a_source_that_was_overtaken_does_not_stop_the_worker_for_its_old_positions(
+    broker, tmp_path
+):
+    app, sink, starts = fl.App("overtaken", partitions=1), ListSink(), []
+
+    @app.source("overtaken-numbers")
+    def numbers(position: int | None) -> Iterator[tuple[int, int]]:
+        starts.append(position)
+        if len(starts) == 1:
+            settings = ClientSettings(bootstrap=broker.bootstrap)
+            end_transaction_of(settings, "overtaken.overtaken-numbers-source")
+            raise fl.io.ConnectorError("the other side is past the source's position")
+        if position is None:
+            yield 7, 1
+
+    numbers.to(sink)
+    with running(app, broker, tmp_path):
+        wait_until(lambda: sink.rows == [(None, 7)], what="written")
+
+
+def test_a_position_with_numbers_as_keys_comes_back_as_it_was():
+    def shards(position: dict[int, int] | None) -> Iterator[tuple[str, dict[int, int]]]:
+        yield repr(position), {3: 7}
+
+    driver = Driver(FunctionSource(shards, {}))
+    for count in 1, 2:
+        while len(driver.values) < count:
+            driver.step()
+        driver.stop()
+    assert driver.values == ["None", "{3: 7}"]
+
+
 def _source_of(app, items, value=Sale, **options):
     """A source that yields the items."""
 
@@ -211,7 +283,7 @@ def test_an_idle_partition_does_not_hide_that_a_sink_is_retrying():
         return polls.pop(0)
 
     member = SimpleNamespace(partitions=[0, 1], rebalance_count=0, poll=poll, commit=list)
-    _SinkFeeder(sink, Turn(None, member, stop), member, None, {}, None, status).run()
+    _SinkFeeder(sink, Turn(None, member, stop), member, None, {}, None, status, "").run()
     assert states == ["retrying", "retrying", "running"]
 
 
@@ -352,6 +424,13 @@ def test_a_sink_starts_where_its_target_is(stored, committed, expected):
 def test_a_sink_refuses_to_leave_a_gap(owns_topic, stored, text):
     with pytest.raises(fl.io.ConnectorError, match=text):
         start_offset(_declared_sink(owns_topic=owns_topic), 0, stored, None, 10, 20)
+
+
+def test_a_sink_refuses_a_gap_before_its_first_write_to_a_partition():
+    sink = _declared_sink(owns_topic=False)
+    assert start_offset(sink, 0, {}, Committed("sales", 0, 15, ""), 10, 20) == 10
+    with pytest.raises(fl.io.ConnectorError, match="from offset 4, but it starts at 10"):
+        start_offset(sink, 0, {}, Committed("sales", 0, 4, ""), 10, 20)
 
 
 def test_mistakes_are_reported_when_the_app_is_declared():

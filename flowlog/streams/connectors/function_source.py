@@ -48,7 +48,7 @@ class FunctionSource:
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
         position = run.positions.get(_POSITION)
         if position is not None:
-            position = msgspec.convert(position, self._position_type)
+            position = msgspec.convert(position, self._position_type, str_keys=True)
         with closing(_Feeder(self._function, position)) as feeder:
             while (pairs := feeder.take()) is not None:
                 positions = {_POSITION: pairs[-1][1]} if pairs else {}

@@ -42,7 +42,7 @@ class Positions:
         self._cluster = cluster
         self._source = source
         self._output = output
-        self._topic_id = topic_ids(cluster, [source.name]).get(source.name, "")
+        self._topic_id = topic_ids(cluster, [source.name])[source.name]
 
     def send(self, positions: Mapping[str, Any]) -> None:
         """Add changed positions to the transaction."""

@@ -8,8 +8,9 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import Partition, offset_ranges
-from flowlog.client.topics import known_id, request_deletion, topic_ids
+from flowlog.client.topics import ids_differ, request_deletion, topic_ids
 from flowlog.streams.connectors.protocols import (
     BadRow,
     BadRowError,
@@ -34,18 +35,22 @@ WAITING_BYTES_MAX: Final = 64 << 20
 """Of all partitions together. Each message counts `_MESSAGE_BYTES` more than its value."""
 TRIM_S: Final = 60.0
 _MESSAGE_BYTES: Final = 300
+_OF_TOPIC: Final = "topic "
+"""With the topic's id after it, the metadata of a commit for a target that keeps no offsets."""
 
 
 def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
     """Write until the turn is over."""
     member, topic = turn.member, sink.topic
     assert member is not None
-    committed = member.committed()
+    topic_id = topic_ids(turn.cluster, [topic.name])[topic.name]
+    committed = {
+        number: one for number, one in member.committed().items() if not _is_stale(one, topic_id)
+    }
     ranges = offset_ranges(turn.cluster, [Partition(topic.name, one) for one in member.partitions])
     bounds = {part.number: (one.start, one.end) for part, one in ranges.items()}
     if new := [number for number in bounds if number not in committed]:  # So that lag shows.
         member.commit([Committed(topic.name, number, bounds[number][0], "") for number in new])
-    topic_id = known_id(topic_ids(turn.cluster, [topic.name]).get(topic.name, ""))
     run = SinkRun(
         id=f"{sink.app}/{sink.name}/{topic_id}",
         topic=topic.name,
@@ -71,7 +76,13 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
             letters = stack.enter_context(closing(KafkaSender(turn.cluster.settings)))
         member.read_from(starts)
         stack.callback(member.read_from, {})
-        _SinkFeeder(sink, turn, member, writer, stored, letters, status).run()
+        _SinkFeeder(sink, turn, member, writer, stored, letters, status, topic_id).run()
+
+
+def _is_stale(committed: Committed, topic_id: str) -> bool:
+    """Whether it is for an earlier topic of this name, and came after that topic's deletion."""
+    _, found, of_id = (committed.metadata or "").partition(_OF_TOPIC)
+    return bool(found) and ids_differ(of_id, topic_id)
 
 
 def start_offset(
@@ -95,6 +106,8 @@ def start_offset(
         offset = log_start if committed is None else committed.offset
     elif partition not in stored:
         offset = 0 if sink.owns_topic else log_start
+        if committed is not None and not committed.metadata:  # It was to begin there.
+            offset = min(offset, committed.offset)
     elif committed is not None and committed.metadata == str(stored[partition]):
         offset = committed.offset
     else:
@@ -133,12 +146,15 @@ class _SinkFeeder:
         stored: Mapping[int, int] | None,
         letters: Output | None,
         status: ConnectorStatus,
+        topic_id: str,
     ) -> None:
         self._sink = sink
         self._turn = turn
         self._member = member
         self._writer = writer
         self._stored = dict(stored or {})
+        self._keeps_offsets = stored is not None
+        self._topic_id = topic_id
         self._letters = letters
         self._status = status
         self._waiting: dict[int, _Waiting] = {}
@@ -162,6 +178,8 @@ class _SinkFeeder:
             polled = self._member.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
             if turn.is_revoked:
                 return
+            if polled.batches:
+                self._check_topic()
             now_s = time.monotonic()
             self._take(polled, now_s)
             is_full = sum(one.size_bytes for one in self._waiting.values()) > WAITING_BYTES_MAX
@@ -176,6 +194,12 @@ class _SinkFeeder:
                 self._trim()
         for partition, one in self._waiting.items():
             self._write(partition, one.messages)
+
+    def _check_topic(self) -> None:
+        """A consumer goes on at its old offset in a topic that was created anew, without a word."""
+        name = self._sink.topic.name
+        if ids_differ(self._topic_id, topic_ids(self._turn.cluster, [name])[name]):
+            raise ClientError(f"topic {name} was created anew", code=TOPIC_NOT_FOUND)
 
     def _take(self, polled: Polled, now_s: float) -> None:
         for (_, partition), messages in polled.batches.items():
@@ -258,10 +282,15 @@ class _SinkFeeder:
     def _commit(self) -> None:
         """Tell the group how far the target is."""
         if self._done:
-            name, stored = self._sink.topic.name, self._stored
-            done = [Committed(name, p, at, str(stored.get(p, ""))) for p, at in self._done.items()]
+            name = self._sink.topic.name
+            done = [Committed(name, p, at, self._metadata(p)) for p, at in self._done.items()]
             self._member.commit(done)
             self._done.clear()
+
+    def _metadata(self, partition: int) -> str:
+        if self._keeps_offsets:
+            return str(self._stored.get(partition, ""))
+        return _OF_TOPIC + self._topic_id
 
     def _trim(self) -> None:
         """It does not wait for the answer: what is not deleted now is deleted next time."""

@@ -10,7 +10,7 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.connectors.protocols import BadRow, Chunk, SourceRun
+from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.runtime.kafka.sender import KafkaSender, TransactionalSender
@@ -76,12 +76,24 @@ class _SourceWriter:
         self._callbacks: list[Callable[[], None]] = []
 
     def run(self, endpoint: Endpoint) -> None:
+        if self._source.info.on_every_worker:
+            self._read({}, endpoint)
+            return
+        positions = self._positions.read_until(self._claim())
+        try:
+            self._read(positions, endpoint)
+        except ConnectorError:
+            if self._opened_s is None:  # If a successor has outdated the positions, this fails.
+                self._claim()
+            raise
+
+    def _claim(self) -> bytes:
+        claim, self._opened_s = self._positions.claim(), time.monotonic()
+        self._commit()
+        return claim
+
+    def _read(self, positions: dict[str, Any], endpoint: Endpoint) -> None:
         source, turn = self._source, self._turn
-        positions = {}
-        if not source.info.on_every_worker:
-            claim, self._opened_s = self._positions.claim(), time.monotonic()
-            self._commit()
-            positions = self._positions.read_until(claim)
         run = SourceRun(
             app=source.app,
             name=source.name,
@@ -113,9 +125,7 @@ class _SourceWriter:
         rows = self._encoded(chunk, bad_rows)
         refused = self._output.send(self._source.name, rows)
         for error, row in refused:
-            if not isinstance(
-                error, _ROW_ERRORS
-            ):  # such as a topic that a broker does not know yet
+            if not isinstance(error, _ROW_ERRORS):  # A broker may not know the topic yet.
                 raise CommitRefusedError(str(error))
             bad_rows.append(BadRow(error, _place(chunk, row[0]), row[1], row[0]))
         for bad in bad_rows:
