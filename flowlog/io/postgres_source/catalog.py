@@ -21,7 +21,7 @@ log: Final = logging.getLogger("flowlog.streams.connectors")
 
 _NAME_LENGTH_MAX: Final = 63
 _TABLE: Final = """
-SELECT oid, oid::regclass::text, relreplident::text, reltoastrelid <> 0,
+SELECT oid, oid::regclass::text, relreplident::text,
     relkind = 'r' AND relpersistence = 'p'
         AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = pg_class.oid),
     ARRAY(
@@ -122,7 +122,7 @@ def describe(
     wanted = Identifier(*path).as_string(connection)
     if not (row := one_row(connection, _TABLE, wanted)):
         raise ConnectorError(f"there is no table {wanted}", hint="a schema goes into schema=")
-    oid, name, identity, has_toast, is_plain, key = row
+    oid, name, identity, is_plain, key = row
     if not is_plain:
         raise ConnectorError(
             f"{name} is not a plain table",
@@ -143,7 +143,8 @@ def describe(
                 hint="each field of value= must be a stored column",
             )
     # An update leaves out large values that it does not change. Only the whole old row has them.
-    has_large = has_toast and any(found[one].may_be_large for one in fields if one not in key)
+    # A column that is too short for them may be made longer.
+    has_large = any(found[one].may_be_large for one in fields if one not in key)
     needs_full = identity != "f" and (has_large or identity != "d")
     return Table(oid, name, [found[one] for one in fields], [found[one] for one in key], needs_full)
 
@@ -231,6 +232,12 @@ def check_slot(connection: Connection, slot: str, needed_lsn: int) -> None:
     lsn = slot_lsn(connection, slot)
     if lsn is None:
         raise ConnectorError(f"slot {slot} is gone, and with it changes", hint=START_ANEW)
+    if one_row(connection, "SELECT pg_current_wal_insert_lsn() - '0/0'")[0] < needed_lsn:
+        raise ConnectorError(
+            "the server's log ends before the source's position: it has lost changes that were read,"
+            " as in a restore or a failover",
+            hint=START_ANEW,
+        )
     if lsn > needed_lsn:
         raise ConnectorError(
             f"slot {slot} is past the source's position: it was created anew, or has another reader",

@@ -27,6 +27,7 @@ _BEGIN: Final = struct.Struct(">QqI")
 _COMMIT: Final = struct.Struct(">9xQ")
 _COLUMN_TYPE: Final = struct.Struct(">Ii")
 _number_at: Final = struct.Struct(">I").unpack_from
+_IN_IDENTITY: Final = 1
 _UNCHANGED: Final = object()
 _DATA, _TEXT, _NULL, _NEW = b"wtnN"
 _BEGINS, _COMMITS, _RELATION, _INSERT, _UPDATE, _DELETE, _TRUNCATE = b"BCRIUDT"
@@ -57,6 +58,8 @@ class Decoder:
         """From the cells of a message to those of `table.columns`."""
         self._problem = ""
         """Why the changes that follow cannot be read."""
+        self._shows_old_key = True
+        """Whether the replica identity has the primary key. If not, a change of the key is hidden."""
         self._seen_from: int | None = None
         self._time_ms = self._count = 0
 
@@ -108,10 +111,15 @@ class Decoder:
         at = message.index(0, message.index(0, _BODY + 4) + 1) + 2
         count, at = int.from_bytes(message[at : at + 2]), at + 2
         found: dict[str, tuple[int, int]] = {}
+        identity = set()
         for place in range(count):
             end = message.index(0, at + 1)
-            found[message[at + 1 : end].decode()] = place, _number_at(message, end + 1)[0]
+            name = message[at + 1 : end].decode()
+            found[name] = place, _number_at(message, end + 1)[0]
+            if message[at] & _IN_IDENTITY:
+                identity.add(name)
             at = end + 1 + _COLUMN_TYPE.size
+        self._shows_old_key = all(column.name in identity for column in self._table.key)
         places, self._problem = [], ""
         for column in self._table.columns:
             place, type_oid = found.get(column.name, (0, None))
@@ -129,6 +137,8 @@ class Decoder:
     def _change(self, kind: int, message: bytes) -> None:
         if self._problem:
             raise self._error(self._problem)
+        if kind != _INSERT and not self._shows_old_key:
+            raise self._error("has a replica identity without its primary key")
         if not self.changes or self.changes[-1][0] != self._seen_from:
             self.changes.append((self._seen_from, []))
         changes, time_ms = self.changes[-1][1], self._time_ms
@@ -139,14 +149,8 @@ class Decoder:
         if _UNCHANGED in row:
             row = self._completed(row, old)
         if old is not None and self._key_of(old) != self._key_of(row):
-            changes.append((self._with_key(old), True, time_ms))
-        is_deleted = kind == _DELETE
-        changes.append((self._with_key(row) if is_deleted else row, is_deleted, time_ms))
-
-    def _with_key(self, old: Sequence[Any]) -> Sequence[Any]:
-        if any(old[at] is None for at in self._table.key_places):
-            raise self._error("has a replica identity without its primary key")
-        return old
+            changes.append((old, True, time_ms))
+        changes.append((row, kind == _DELETE, time_ms))
 
     def _completed(self, row: Sequence[Any], old: Sequence[Any] | None) -> list[Any]:
         """Large values that an update has not changed are only in the old row."""

@@ -35,6 +35,8 @@ Change = tuple[Cells, bool, int]
 _TYPES: Final = psycopg.postgres.types
 _TEXT: Final = _TYPES["text"]
 _JSON: Final = (_TYPES["json"].oid, _TYPES["jsonb"].oid)
+_JSON_ARRAYS: Final = (_TYPES["json"].array_oid, _TYPES["jsonb"].array_oid)
+_BYTEA: Final = _TYPES["bytea"].oid
 
 
 class _ExactInterval(IntervalLoader):
@@ -53,10 +55,10 @@ class RecordMaker:
         oids = [_loader_oid(one, fields[one.name]) for one in table.columns]
         self._table = table
         self._load = _loader(connection, oids)
-        self._json_decoders = [
-            (at, serde_for(fields[one.name]).decode)
+        self._decoders = [
+            (at, decode)
             for at, one in enumerate(table.columns)
-            if one.base_oid in _JSON and fields[one.name] is not str
+            if (decode := _decoder(one, fields[one.name]))
         ]
         self._key_places = [list(fields).index(name) for name in source.key_names]
         self._key_type = source.key_type
@@ -71,8 +73,8 @@ class RecordMaker:
         for cells, is_deleted, time_ms in changes:
             try:
                 values = load(self._key_alone(cells) if is_deleted else cells)
-                if self._json_decoders:
-                    values = self._with_json(values)
+                if self._decoders:
+                    values = self._decoded(values)
                 value = None if is_deleted else value_of(dict(zip(names, values)))  # noqa: B905
                 records.append(Rec(value, convert(key_of(values), key_type), time_ms, None))
             except Exception as error:  # A class may raise anything on invalid input.
@@ -82,12 +84,10 @@ class RecordMaker:
     def _key_alone(self, cells: Cells) -> Cells:
         return [cell if at in self._key_places else None for at, cell in enumerate(cells)]
 
-    def _with_json(self, loaded: Sequence[Any]) -> list[Any]:
-        """JSON is decoded by its field's type, so that a Decimal in it keeps all digits."""
+    def _decoded(self, loaded: Sequence[Any]) -> list[Any]:
         values = list(loaded)
-        for at, decode in self._json_decoders:
-            text = values[at]
-            values[at] = None if text in (None, "null") else decode(text.encode())
+        for at, decode in self._decoders:
+            values[at] = None if values[at] is None else decode(values[at])
         return values
 
     def _bad_row(self, cells: Cells, error: Exception) -> BadRow:
@@ -102,9 +102,25 @@ def _loader_oid(column: Column, declared: Any) -> int:
     """A `str` takes any column. A type that psycopg does not know, such as an enum, is text."""
     if declared is str or column.base_oid in _JSON:
         return _TEXT.oid
-    if column.is_array and _TYPES.get(column.base_oid) is None:
+    if column.base_oid in _JSON_ARRAYS or (column.is_array and _TYPES.get(column.base_oid) is None):
         return _TEXT.array_oid
     return column.base_oid
+
+
+def _decoder(column: Column, declared: Any) -> Callable[[Any], Any] | None:
+    """What follows the loader. JSON is decoded by its field's type, so a Decimal keeps all digits."""
+    if declared is not str and column.base_oid in (*_JSON, *_JSON_ARRAYS):
+        decode = serde_for(declared).decode
+        return lambda loaded: None if loaded == "null" else decode(_json_text(loaded).encode())
+    if declared is bytes and column.base_oid != _BYTEA:  # msgspec would take text for base 64.
+        return lambda loaded: loaded.encode() if isinstance(loaded, str) else loaded
+    return None
+
+
+def _json_text(loaded: str | list[Any] | None) -> str:
+    if isinstance(loaded, list):
+        return f"[{','.join(map(_json_text, loaded))}]"
+    return loaded or "null"
 
 
 def _loader(connection: Connection, oids: Sequence[int]) -> Callable[[Cells], Sequence[Any]]:

@@ -168,6 +168,21 @@ def test_types_are_exact_in_the_snapshot_and_in_changes(pg):
         assert (reader.take(3), reader.bad_rows) == ([row, row, (UUID(int=1), None)], [])
 
 
+@servers
+def test_an_array_of_json_keeps_its_digits_and_text_is_not_taken_for_base_64(pg):
+    price = Decimal("1234567890.12345678901234567890")
+    pg.sql("CREATE TABLE t (id int PRIMARY KEY, details jsonb[], raw text)")
+    pg.sql("INSERT INTO t VALUES (1, ARRAY[%s::jsonb, NULL], 'null')", f'{{"price": {price}}}')
+
+    class Row(TypedDict):
+        id: int
+        details: list[Detail | None]
+        raw: bytes
+
+    with closing(Reader(pg, Row)) as reader:
+        assert reader.take(1) == [(1, {"id": 1, "details": [Detail(price), None], "raw": b"null"})]
+
+
 class ItemModel(pydantic.BaseModel):
     id: int = pydantic.Field(alias="ID")
     name: str
@@ -207,6 +222,33 @@ def test_an_update_has_the_large_value_that_it_left_alone(pg, items):
     pg.sql("ALTER TABLE t REPLICA IDENTITY DEFAULT; UPDATE t SET other = 2")
     with pytest.raises(fl.io.ConnectorError, match="an update lacks 'name'"):
         items.take(1)
+
+
+@servers
+def test_a_short_text_column_may_become_one_with_large_values(pg):
+    large = random.Random(1).randbytes(50_000).hex()
+    pg.sql("CREATE TABLE t (id int PRIMARY KEY, name varchar(10), other int)")
+    with closing(Reader(pg)) as reader:
+        reader.copy()
+        pg.sql("ALTER TABLE t ALTER name TYPE varchar(100000)")
+        pg.sql("INSERT INTO t VALUES (1, %s)", large)
+        pg.sql("UPDATE t SET other = 1")
+        assert reader.take(2) == [(1, Item(1, large))] * 2
+
+
+@servers
+def test_an_update_that_cannot_show_a_change_of_the_key_stops_the_source(pg, items):
+    items.copy()
+    items.take(1)
+    pg.sql(
+        """UPDATE t SET other = 1; ALTER TABLE t ALTER other SET NOT NULL;
+        CREATE UNIQUE INDEX by_other ON t (other);
+        ALTER TABLE t REPLICA IDENTITY USING INDEX by_other; INSERT INTO t VALUES (2, 'b', 2);
+        UPDATE t SET id = 3 WHERE id = 1"""
+    )
+    with pytest.raises(fl.io.ConnectorError, match="replica identity without its primary key"):
+        items.take(3)
+    assert items.records == [(1, Item(1, "a")), (2, Item(2, "b"))]
 
 
 class Versioned(NamedTuple):
@@ -331,6 +373,16 @@ def test_a_slot_that_was_dropped_is_an_error(pg, items):
     items.stop()
     pg.sql("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", SLOT)
     with pytest.raises(fl.io.ConnectorError, match="past the source's position"):
+        items.step()
+
+
+@servers
+def test_a_server_whose_log_ends_before_the_position_is_an_error(pg, items):
+    """As after a restore from a copy of its disk, which has the slot too."""
+    items.copy()
+    items.stop()
+    items.positions["progress"]["lsn"] += 1 << 32
+    with pytest.raises(fl.io.ConnectorError, match="log ends before the source's position"):
         items.step()
 
 
