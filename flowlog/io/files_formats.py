@@ -54,6 +54,7 @@ class _Field(NamedTuple):
     column: Column
     header: str
     has_default: bool
+    is_typed: bool
 
 
 class RowReader:
@@ -70,6 +71,7 @@ class RowReader:
                 column_of(name, str | None if declared is Any else declared),
                 header,
                 name in defaults,
+                declared is not Any,
             )
             for name, declared in field_types(value_type).items()
             if (header := headers.get(name, name)) is not None
@@ -204,7 +206,10 @@ def _parquet_file(file: BinaryIO, path: str) -> Any:
         raise ConnectorError(f"{path} is not a Parquet file", hint="remove or replace it")
     if size < 8 or os.pread(file.fileno(), 4, size - 4) != b"PAR1":
         raise EOFError
-    return parquet.ParquetFile(file, buffer_size=_BLOCK_BYTES, pre_buffer=False)
+    # In nanoseconds, a time of 96 bits overflows after the year 2262 without an error.
+    return parquet.ParquetFile(
+        file, buffer_size=_BLOCK_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+    )
 
 
 def _python_rows(arrow: Any, batch: Any) -> Iterator[dict[str, Any]]:
@@ -230,9 +235,9 @@ def _parquet_json(row: dict[str, Any], columns: Sequence[tuple[str, _Field]]) ->
             continue
         if type(value) is Decimal and kind in ("int", "float"):
             value = msgspec.Raw(format(value, "f"))
+        elif type(value) is bytes and kind == "text" and field.is_typed:
+            value = value.decode()  # JSON would have it in base 64.
         elif kind == "json" and type(value) is str and value.startswith(("{", "[")):
-            value = msgspec.json.decode(
-                value, type=msgspec.Raw
-            )  # as a sink writes a list or a class
+            value = msgspec.json.decode(value, type=msgspec.Raw)  # as a sink writes a list or class
         fields[field.column.name] = value
     return encode_json(fields)

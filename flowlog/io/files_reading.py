@@ -161,7 +161,9 @@ class FolderReader:
                 hint='give format="csv", "jsonl" or "parquet", or a narrower pattern',
             )
         is_open = form != "parquet" and _ends_within_a_line(file, stamp)
-        if is_open and not self._has_settled(name, OPEN_LINE_FACTOR):
+        # A renamed file has settled before. If it waited, a new one could take its old position.
+        is_renamed = any(self._positions[old].stamp[:2] == stamp[:2] for old in moved)
+        if is_open and not (is_renamed or self._has_settled(name, OPEN_LINE_FACTOR)):
             return
         try:
             yield from self._read(_OpenFile(self._reading, file, name, form, stamp), moved)

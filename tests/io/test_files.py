@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from types import SimpleNamespace
+from typing import Any, TypedDict
 
 import pytest
 
@@ -74,11 +75,14 @@ def test_each_row_is_read_once_with_a_restart_after_every_chunk(folder, suffix):
     assert folder.numbers() == list(range(40))
 
 
-def test_a_file_is_read_when_it_has_settled_and_later_if_its_last_line_is_open(
-    tmp_path, monkeypatch
-):
+@pytest.fixture
+def clock(monkeypatch):
     clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s, time_ns=lambda: 0)
     monkeypatch.setattr(files_reading, "time", clock)
+    return clock
+
+
+def test_a_file_is_read_when_it_has_settled_and_later_if_its_last_line_is_open(tmp_path, clock):
     folder = Folder(tmp_path, settle="2s")
     for now_s, data, expected in [
         (0, b"number\n1\n2", []),
@@ -144,6 +148,24 @@ def test_a_renamed_or_compressed_file_is_not_read_again_but_a_new_one_in_its_pla
     assert folder.numbers() == [1, 2, 3, 3]
 
 
+def test_a_renamed_file_with_an_open_last_line_is_known_before_its_name_is_used_again(
+    tmp_path, clock
+):
+    folder = Folder(tmp_path, settle="2s")
+
+    def numbers_after(seconds):
+        folder.poll()
+        clock.now_s += seconds
+        return folder.numbers()
+
+    folder.write("a.csv", b"number\n1")
+    assert numbers_after(10) == [1]
+    (tmp_path / "a.csv").rename(tmp_path / "b.csv")
+    assert numbers_after(2) == [1]
+    folder.write("a.csv", [2])
+    assert numbers_after(2) == numbers_after(10) == [1, 2]
+
+
 def test_a_name_can_be_used_again_and_a_file_that_comes_back_is_not_doubled(folder, monkeypatch):
     for numbers, expected in [([1], [1]), ([1], [1]), ([2], [1, 2])]:
         folder.write("a.csv", numbers)
@@ -197,6 +219,33 @@ def test_parquet_columns_become_the_fields_types(tmp_path):
     (tmp_path / "a.parquet").write_bytes(data)
     values = Driver(fl.io.files(tmp_path, value=Sale, settle="0s")).poll()
     assert values == [Sale(1.1, Decimal("1.10"), datetime(1970, 1, 1, 0, 0, 1), ["a"])]
+
+
+def test_the_96_bit_times_of_parquet_reach_beyond_those_of_nanoseconds(tmp_path):
+    import pyarrow.parquet
+
+    rows = [{"at": datetime(1, 1, 1)}, {"at": datetime(9999, 12, 31, 23, 59, 59, 999999)}]
+    pyarrow.parquet.write_table(
+        pyarrow.Table.from_pylist(rows),
+        tmp_path / "a.parquet",
+        use_deprecated_int96_timestamps=True,
+        store_schema=False,
+    )
+    source = fl.io.files(tmp_path, value=TypedDict("Valid", {"at": datetime}), settle="0s")
+    assert Driver(source).poll() == rows
+
+
+def test_a_binary_column_of_parquet_is_text_in_a_str_field_and_not_base_64(tmp_path):
+    class Mixed(TypedDict):
+        name: str
+        raw: bytes
+        anything: Any
+
+    data = parquet_of(name=["Zoë".encode(), b"\xff"], raw=[b"abcd", b""], anything=[b"\xff", b""])
+    (tmp_path / "a.parquet").write_bytes(data)
+    driver = Driver(fl.io.files(tmp_path, value=Mixed, settle="0s"))
+    assert driver.poll() == [{"name": "Zoë", "raw": b"abcd", "anything": "/w=="}]
+    assert [bad.place.rpartition("/")[2] for bad in driver.bad_rows] == ["a.parquet:2"]
 
 
 @pytest.mark.parametrize(
