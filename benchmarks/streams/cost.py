@@ -3,6 +3,8 @@
 Rates on a shared machine vary by more than most changes. Here both workers run at the same time on
 one core, so whatever slows one slows the other. Time spent waiting does not show: for that, use
 `python -m benchmarks.streams --baseline FOLDER`. Needs Linux.
+
+With `--metrics` in place of the folder, it compares a worker with metrics and one without.
 """
 
 from __future__ import annotations
@@ -18,7 +20,14 @@ from statistics import median
 from benchmarks import report
 from benchmarks.servers import FlowlogServer
 from benchmarks.streams.drain import drain
-from benchmarks.streams.frameworks import DRAINS, FRAMEWORKS, JOBS, Baseline, Framework
+from benchmarks.streams.frameworks import (
+    DRAINS,
+    FRAMEWORKS,
+    JOBS,
+    Baseline,
+    Framework,
+    PythonFramework,
+)
 from benchmarks.streams.inputs import Input
 
 _DEADLINE_S = 600.0
@@ -36,10 +45,21 @@ def cost_ratio(job: str, bootstrap: str, pair: Sequence[tuple[Framework, Input]]
     return this_s / baseline_s
 
 
+def _frameworks(baseline: Path | None) -> list[Framework]:
+    if baseline is not None:
+        return [FRAMEWORKS["flowlog"], Baseline(baseline.resolve())]
+    return [
+        PythonFramework(f"flowlog {option}", "flowlog_program.py", options=(option,))
+        for option in ("--metrics", "--no-counts")
+    ]
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure, and print the table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.streams.cost", description=__doc__)
-    parser.add_argument("baseline", type=Path, metavar="FOLDER")
+    other = parser.add_mutually_exclusive_group(required=True)
+    other.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
+    other.add_argument("--metrics", action="store_true")
     parser.add_argument("--events", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--jobs", default=",".join(DRAINS))
@@ -49,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     server.start()
     try:
         bootstrap = f"127.0.0.1:{server.port}"
-        frameworks = FRAMEWORKS["flowlog"], Baseline(options.baseline.resolve())
+        frameworks = _frameworks(options.baseline)
         pair = [(framework, Input(bootstrap, options.events)) for framework in frameworks]
         for job in options.jobs.split(","):
             ratios = [cost_ratio(job, bootstrap, pair) for _ in range(options.rounds)]

@@ -1,6 +1,7 @@
 """The jobs in flowlog; see the package's docstring for the arguments.
 
 `--at-least-once` before them: without transactions. `--librdkafka`: with that transport.
+`--metrics`: it samples its steps and serves HTTP. `--no-counts`: it does not even count their records.
 """
 
 from __future__ import annotations
@@ -172,8 +173,15 @@ if __name__ == "__main__":
         del arguments[0]
     if arguments[0] == "--librdkafka":
         os.environ["FLOWLOG_TRANSPORT"] = arguments.pop(0).removeprefix("--")
-    job, bootstrap, source, target, name, folder = arguments
+    http = "127.0.0.1:0" if arguments[0] == "--metrics" else None
+    if arguments[0] == "--no-counts":
+        from unittest.mock import patch
+
+        from flowlog.streams.topology.code_writer import CodeWriter
+
+        patch.object(CodeWriter, "_count", lambda *_: None).start()
+    job, bootstrap, source, target, name, folder = arguments[-6:]
     restore_log = logging.getLogger("flowlog.streams.restore")
     restore_log.setLevel(logging.INFO)
     restore_log.addHandler(RestoreTime())
-    build(job, source, target, name, processing).run(bootstrap, state_dir=folder)
+    build(job, source, target, name, processing).run(bootstrap, state_dir=folder, http=http)
