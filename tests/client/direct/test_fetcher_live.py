@@ -109,8 +109,13 @@ def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):
     bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(**config)
     write_transactions(bootstrap, topic, random.Random(1))
     deadline_s = time.monotonic() + 2 * DEADLINE_S
+    producer = Producer({"bootstrap.servers": bootstrap})
     while len(records := compare_readers(bootstrap, [(topic, 0)])) > 250:  # of 200 keys
         assert time.monotonic() < deadline_s
+        producer.produce(
+            topic, b"v", b"0"
+        )  # The last segment is compacted only once it has rolled.
+        assert not producer.flush(DEADLINE_S)
     assert len(records) > 100
 
 
