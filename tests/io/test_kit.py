@@ -97,6 +97,16 @@ def test_a_source_with_a_wrong_position_is_caught(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_source_that_hangs_is_shown_where_it_waits():
+    def waits_for_ever(position: int | None) -> Iterator[tuple[Numbered, int]]:
+        time.sleep(3600)
+        yield Numbered(0), 1
+
+    with pytest.raises(AssertionError, match=r"(?s)waited 15 s for the rec.* in waits_for_ever"):
+        fl.testing.check_source(waits_for_ever, feed=len, records=10, kills=1, timeout="15s")
+
+
+@pytest.mark.slow
 def test_the_runtime_is_exactly_once_over_twenty_kills(tmp_path):
     sink, (source, feed) = SqliteSink(tmp_path / "db"), counter(tmp_path / "count")
     fl.testing.check_sink(sink, read=sink.read, records=100_000, kills=20)

@@ -95,6 +95,8 @@ class Rig:
         """Let it end cleanly."""
         worker.request_stop()
         if not _happens(lambda: worker.exit_code is not None, self.timeout_s):
+            worker.end_with_stacks()
+            self.worker = worker  # Its log is shown.
             raise AssertionError("the worker does not stop")
         self._check(worker, expected_code=0)
 
@@ -131,6 +133,7 @@ class Rig:
     def wait(self, condition: Callable[[], object], what: str) -> None:
         """Raises AssertionError after the timeout, or if the worker ends."""
         if not _happens(lambda: self.check() or condition(), self.timeout_s):
+            self.worker.end_with_stacks()
             raise AssertionError(f"waited {self.timeout_s:g} s for {what}")
 
     def check(self) -> bool:

@@ -6,6 +6,7 @@ exits when its input ends.
 
 from __future__ import annotations
 
+import faulthandler
 import logging
 import os
 import signal
@@ -28,7 +29,8 @@ from .traps import FROZEN, TRAP, Moment
 _CHILD: Final = "from flowlog.testing.connectors.worker import work; work()"
 _ARMED: Final = "armed"
 _START: Final = "start"
-_LINES_KEPT: Final = 30
+_LINES_KEPT: Final = 200
+_STACKS_S: Final = 5.0
 
 
 class WorkerProcess:
@@ -80,6 +82,13 @@ class WorkerProcess:
         with suppress(BrokenPipeError):
             self._process.stdin.close()
 
+    def end_with_stacks(self) -> None:
+        """End a worker that seems to hang. Afterwards `lines` shows where each thread was."""
+        self._process.send_signal(signal.SIGUSR1)
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(_STACKS_S)
+        self.kill()
+
     def kill(self) -> None:
         """Safe to call twice. Afterwards `lines` is complete."""
         self._process.kill()
@@ -108,6 +117,7 @@ class WorkerProcess:
 def work() -> None:
     """The child's side."""
     app_file, bootstrap, state_dir, http = sys.argv[1:]
+    faulthandler.register(signal.SIGUSR1, chain=True)  # Then the signal ends the process.
     output = os.dup(1)
     os.dup2(2, 1)  # What the connector prints is part of the log.
     TRAP.tell = lambda word: os.write(output, f"{word}\n".encode())
