@@ -27,29 +27,33 @@ class Trap:
         self.tell: Callable[[str], object] = print
         self._armed: tuple[Moment, float] | None = None
         self._records_left = 0
+        self._lock = threading.Lock()
         self._write_s = 0.01
         """How long the last write took."""
 
     def arm(self, moment: Moment, records: int, share: float) -> None:
         """Freeze at the write that takes more than so many records. `share`: how far into it."""
-        self._records_left, self._armed = records, (moment, share)
+        with self._lock:
+            self._records_left, self._armed = records, (moment, share)
 
     def begin(self, record_count: int) -> Callable[[], None]:
         """A write begins. Returns what to call when it has succeeded."""
-        moment = None
-        self._records_left -= record_count
-        if self._armed is not None and self._records_left < 0:
-            (moment, share), self._armed = self._armed, None
-            if moment == "before":
+        with self._lock:
+            self._records_left -= record_count
+            due = self._armed if self._records_left < 0 else None
+        if due is not None and due[0] != "after":  # That one stays set: the write may fail.
+            self._armed = None
+            if due[0] == "before":
                 self._freeze()
-            elif moment == "during":
-                threading.Timer(share * self._write_s, self._freeze).start()
-        return partial(self._end, moment, time.monotonic())
+            else:
+                threading.Timer(due[1] * self._write_s, self._freeze).start()
+        return partial(self._end, due, time.monotonic())
 
-    def _end(self, moment: Moment | None, began_s: float) -> None:
-        if moment is None:
+    def _end(self, due: tuple[Moment, float] | None, began_s: float) -> None:
+        if due is None:
             self._write_s = min(1.0, time.monotonic() - began_s)
-        elif moment == "after":
+        elif due is self._armed:
+            self._armed = None
             self._freeze()
         self.tell(WROTE)
 
