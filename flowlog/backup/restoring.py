@@ -269,7 +269,7 @@ async def _end_transactions(config: BrokerConfig) -> None:
 
 
 async def _fence_all(coordinators: Coordinators) -> None:
-    """A broker would start with a warning if one keeps its id. A restore fails."""
+    """Give every transactional producer a new id. Raises if one keeps its old id."""
 
     def names_by_id() -> dict[int, str]:
         listed = coordinators.transactions.list_transactions(Filters())

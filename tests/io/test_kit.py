@@ -99,7 +99,7 @@ def test_a_source_with_a_wrong_position_is_caught(tmp_path):
 @pytest.mark.slow
 def test_a_source_that_hangs_is_shown_where_it_waits():
     def waits_for_ever(position: int | None) -> Iterator[tuple[Numbered, int]]:
-        time.sleep(3600)
+        time.sleep(3600)  # the hang under test; the kit ends the process
         yield Numbered(0), 1
 
     with pytest.raises(AssertionError, match=r"(?s)waited 15 s for the rec.* in waits_for_ever"):

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, List, NamedTuple, TypedDict  # noqa: UP035
+from typing import Annotated, List, NamedTuple, TypedDict  # noqa: UP035 - see `Bare`
 from uuid import UUID
 
 import msgspec
@@ -115,7 +115,7 @@ class Rich(msgspec.Struct):
 
 
 class Bare(msgspec.Struct):
-    items: List  # noqa: UP006
+    items: List  # noqa: UP006 - unlike `list`, it has an origin but no arguments
 
 
 class Model(pydantic.BaseModel):

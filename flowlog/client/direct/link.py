@@ -30,8 +30,8 @@ from flowlog.client.settings import Address
 
 from .dialer import Dial, Dialer
 
-GARBAGE_BYTES: Final = 2**30
-"""A larger size is taken for damage on the way, and the request may be repeated."""
+PLAUSIBLE_BYTES_MAX: Final = 2**30
+"""A response that claims a larger size is taken as damaged, and its request may be repeated."""
 READ_BYTES: Final = 64 * 1024
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
@@ -297,9 +297,10 @@ class Link:
             pass
 
     def _split(self, data: memoryview) -> None:
+        bytes_max = self._dialer.response_bytes_max
         while len(data) >= INT32.size:
-            size = response_size(data, max(self._dialer.response_bytes_max, GARBAGE_BYTES))
-            if size > self._dialer.response_bytes_max:
+            size = response_size(data, max(bytes_max, PLAUSIBLE_BYTES_MAX))
+            if size > bytes_max:
                 raise _OversizedError(f"{self.address} responds with {size:,} bytes")
             body, data = data[INT32.size : INT32.size + size], data[INT32.size + size :]
             if len(body) == size:

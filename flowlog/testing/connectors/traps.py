@@ -41,7 +41,7 @@ class Trap:
         with self._lock:
             self._records_left -= record_count
             due = self._armed if self._records_left < 0 else None
-        if due is not None and due[0] != "after":  # That one stays set: the write may fail.
+        if due is not None and due[0] != "after":  # "after" stays set, as the write may fail.
             self._armed = None
             if due[0] == "before":
                 self._freeze()
