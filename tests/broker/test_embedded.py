@@ -196,7 +196,8 @@ def test_every_line_of_pythons_asyncio_prompt_is_a_task_of_its_own() -> None:
             """
             with fl.Broker() as broker:
                 print(broker.bootstrap, flush=True)
-                time.sleep(1000)
+                while True:  # A Ctrl-C just before a sleep is raised only after that sleep.
+                    time.sleep(0.05)
             """,
             id="while it serves",
         ),
