@@ -6,15 +6,18 @@ A step may fork, as `multiprocessing` does. The child starts without these chang
 from __future__ import annotations
 
 import gc
+import math
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
 GC_THRESHOLDS: Final = (100_000, 50, 100)
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+SIGNAL_CHECK_S: Final = 0.05
 
 _undo_in_children: Final[list[Callable[[], object]]] = []
 _forking: Final = threading.local()
@@ -47,13 +50,27 @@ def rare_garbage_collection() -> Iterator[None]:
         gc.unfreeze()
 
 
+class _SignalEvent(threading.Event):
+    """An event that a signal handler sets. Its `wait` polls, for two reasons.
+
+    The handler runs inside the main thread's wait, so that wait must hold no lock. And a signal
+    does not wake a thread if it comes just before the wait, or if another thread gets it.
+    """
+
+    def wait(self, timeout: float | None = None) -> bool:
+        end_s = math.inf if timeout is None else time.monotonic() + timeout
+        while not self.is_set() and (left_s := end_s - time.monotonic()) > 0:
+            time.sleep(min(left_s, SIGNAL_CHECK_S))
+        return self.is_set()
+
+
 @contextmanager
 def stop_event() -> Iterator[threading.Event]:
     """An event that SIGTERM or Ctrl-C sets; the second one ends the process at once.
 
     Only the main thread can handle signals. In another thread nothing sets the event.
     """
-    stop = threading.Event()
+    stop = _SignalEvent()
     if threading.current_thread() is not threading.main_thread():
         yield stop
         return

@@ -1,4 +1,4 @@
-"""A child that a step forks keeps nothing of the worker's."""
+"""A signal always stops a worker. A child that a step forks keeps nothing of the worker's."""
 
 import subprocess
 import sys
@@ -52,3 +52,44 @@ def test_a_step_can_use_multiprocessing(flowlog_broker, tmp_path) -> None:
         [sys.executable, "-c", PROGRAM, bootstrap], cwd=tmp_path, capture_output=True, timeout=120
     )
     assert done.returncode == 0, done.stderr.decode()
+
+
+SIGNAL_AT_EACH_CALL = """
+import itertools, signal, sys
+from flowlog.streams.runtime.process import stop_event
+
+def signal_at(calls_left):
+    def count(*_):
+        if next(calls_left, None) == 0:
+            signal.raise_signal(signal.SIGTERM)
+    return count
+
+for call in itertools.count():
+    with stop_event() as stop:
+        sys.setprofile(signal_at(iter(range(call, -1, -1))))
+        stop.wait(0.001)
+        sys.setprofile(None)
+    if not stop.is_set():
+        break
+print(call)
+"""
+
+
+def test_a_signal_at_any_moment_of_a_wait_sets_the_event() -> None:
+    command = [sys.executable, "-c", SIGNAL_AT_EACH_CALL]
+    assert int(subprocess.check_output(command, timeout=60)) > 2
+
+
+SIGNAL_IN_ANOTHER_THREAD = """
+import signal, threading
+from flowlog.streams.runtime.process import stop_event
+
+with stop_event() as stop:
+    threading.Timer(0.1, signal.raise_signal, [signal.SIGTERM]).start()
+    print(stop.wait())
+"""
+
+
+def test_a_wait_without_a_limit_notices_a_signal_that_another_thread_got() -> None:
+    command = [sys.executable, "-c", SIGNAL_IN_ANOTHER_THREAD]
+    assert subprocess.check_output(command, timeout=60) == b"True\n"
