@@ -64,7 +64,7 @@ class OpenListeners:
         self._config = config
         per_address_max = config.integer("max.connections.per.ip")
         quota = ConnectionQuota(_connections_max(config), per_address_max, self._overrides)
-        has_own_for_nodes = len(config.client_listeners) > 1
+        has_own_for_nodes = bool(config.voters) and len(config.client_listeners) > 1
         try:
             for name, own in config.listeners.items():
                 self._by_name[name] = Listener(

@@ -228,7 +228,7 @@ class BrokerServer:
         )
         node.producer_ids = ClusterProducerIds(cluster, node.clock)
         topics = ClusterTopics(cluster, config)
-        self._services = self._services_for_nodes(node, topics, cluster)
+        self._services = for_nodes = self._services_for_nodes(node, topics, cluster)
         await self._listen(stack)
         listeners = self._listeners  # Their ports may be ephemeral.
         cluster.membership.endpoints = listeners.broker_endpoints()
@@ -239,6 +239,7 @@ class BrokerServer:
         await quorum.wait_caught_up()
         node.open_partitions()
         self._serve_all(node, topics)
+        for_nodes.rate_limits = self._services.rate_limits  # Open connections keep `for_nodes`.
         self._tasks.start_soon(_run_forever, cluster.run)
         stack.push_async_callback(cluster.leave)
 
@@ -247,7 +248,8 @@ class BrokerServer:
         nothing: Any = SimpleNamespace(
             groups=None, transactions=None, markers=None, share_states=None, shares=None
         )
-        return replace(self._all_services(node, topics, nothing), is_joining=True)
+        services = self._all_services(node, topics, nothing)
+        return replace(services, is_joining=True, rate_limits=RateLimits({}, Windows(), Windows()))
 
     def _all_services(self, node: Node, topics: TopicAdmin, coordinators: Coordinators) -> Services:
         config = self.config

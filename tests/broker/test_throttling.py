@@ -10,6 +10,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
+from flowlog.broker.raft.quorum import Quorum
 from flowlog.ports import free_ports
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
@@ -309,6 +310,47 @@ async def test_an_address_that_connects_too_often_is_closed(world, server, admin
             await refused.receive_frame()
     await set_quota(admin, "ip", "127.0.0.1", connection_creation_rate=None)
     await world.connect(server)
+
+
+async def test_no_listener_of_a_standalone_broker_is_exempt_from_the_connection_rate(
+    world, tmp_path
+):
+    listeners = {
+        "listeners": "A://127.0.0.1:0,B://127.0.0.1:0",
+        "listener.security.protocol.map": "A:PLAINTEXT,B:PLAINTEXT",
+    }
+    server = await world.start(tmp_path, **listeners)
+    stop_clock(server)
+    server._clock = server.services.clock
+    await set_quota(await world.connect(server), "ip", "127.0.0.1", connection_creation_rate=1)
+    for _ in range(10):
+        await world.connect(server)
+    with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
+        await world.connect(server)
+
+
+async def test_a_connection_that_was_opened_during_the_start_has_quotas(
+    world, tmp_path, monkeypatch
+):
+    address, early = f"127.0.0.1:{free_ports(1)[0]}", []
+    wait_caught_up = Quorum.wait_caught_up
+
+    async def connect_first(quorum):
+        early.append(await User.connect(address))
+        await early[0].ask("api_versions", 0)
+        await wait_caught_up(quorum)
+
+    monkeypatch.setattr(Quorum, "wait_caught_up", connect_first)
+    settings = {"controller.quorum.voters": f"1@{address}", "quota.window.num": "600"}
+    server = await world.start(tmp_path, listeners=address, **settings)
+    consumer, admin = await world.enter_async_context(early[0]), await world.connect(server)
+    await admin.create_topics("orders")
+    await admin.ask("produce", 9, **produce(1000))
+    await set_quota(admin, name=None, consumer_byte_rate=1)
+    assert fetched_bytes(await consumer.ask("fetch", 12, **fetch()))
+    for one in consumer, admin:  # They share the user's quota.
+        response = await one.ask("fetch", 12, **fetch())
+        assert (fetched_bytes(response), response.throttle_time_ms > 0) == (0, True)
 
 
 @pytest.mark.thorough

@@ -41,8 +41,6 @@ T = TypeVar("T")
 def limits_of(context: RequestContext) -> Mapping[str, Limit]:
     """The client's limits, by quota. Another broker has none."""
     services, client_id = context.services, context.client_id or ""
-    if services.is_joining:
-        return {}
     limits = services.rate_limits.limits_of(context.client.principal.partition(":")[2], client_id)
     if limits and BROKER_CLIENT_ID.match(client_id) and _may_be_broker(context):
         return {}
