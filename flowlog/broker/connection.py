@@ -166,7 +166,7 @@ class Connection(asyncio.BufferedProtocol):
         local = transport.get_extra_info("sockname") or ("", 0)
         own = self._listener
         listener = ClientListener(
-            own.name, own.security.protocol, own.is_for_brokers, own.is_for_controllers
+            own.name, own.security.protocol, own.is_for_brokers, own.is_for_clients
         )
         self.client = Client(peer[0], peer[1], local[0], local[1], listener)
         if (login := self._login) is not None:

@@ -96,6 +96,8 @@ class Fetched(msgspec.Struct):
 def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitable[Fetched]:
     if request.replica_id >= 0 and is_for_metadata(request):
         return _metadata_for_node(request, context)
+    if not context.client.listener.is_for_clients:
+        return Fetched(error_code=ErrorCode.invalid_request)
     if request.replica_id >= 0 and context.services.cluster is not None:
         try:
             return fetch_for_follower(request, context, Fetched)

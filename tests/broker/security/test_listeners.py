@@ -14,6 +14,7 @@ from flowlog.cli.broker import refuse_open_listener
 from flowlog.errors import ConfigError
 from flowlog.ports import free_ports
 from flowlog.wire import messages
+from tests.broker.gate.users import Guarded, User
 from tests.broker.raw_client import RawClient
 from tests.broker.security.raw import expect_closed, metadata
 from tests.broker.waiting import until
@@ -178,3 +179,25 @@ async def test_each_listener_has_its_own_addresses_and_apis(tmp_path) -> None:
             assert {served, refused} & {one.api_key for one in versions.api_keys} == {served}
             await client.send_bytes(bytes((0, 0, 0, 10, 0, refused, 0, 0, 0, 0, 0, 1, 255, 255)))
             await expect_closed(client)
+
+
+async def test_a_controller_listener_serves_no_records(tmp_path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    settings = PROTOCOLS | {
+        "listeners": f"IN://127.0.0.1:0,OUT://127.0.0.1:0,CONTROLLER://{address}",
+        "controller.listener.names": "CONTROLLER",
+        VOTERS: f"1@{address}",
+    }
+    wanted = [{"topic": "orders", "partitions": [{"partition_max_bytes": 999}]}]
+    async with Guarded() as world:
+        client = await world.connect(await world.start(tmp_path, **settings))
+        await client.create_topics("orders")
+        await client.produce("orders")
+        [topic] = (await client.ask("fetch", 12, topics=wanted, max_bytes=999)).responses
+        assert topic.partitions[0].records
+        other = await world.enter_async_context(await User.connect(address))
+        for replica_id in -1, 1:
+            response = await other.ask(
+                "fetch", 12, topics=wanted, max_bytes=999, replica_id=replica_id
+            )
+            assert (response.error_code, len(response.responses)) == (ErrorCode.invalid_request, 0)

@@ -151,8 +151,8 @@ class ClientListener:
     security_protocol: str = "PLAINTEXT"
     is_for_brokers: bool = True
     """It is the inter-broker listener."""
-    is_for_controllers: bool = True
-    """It is a controller listener."""
+    is_for_clients: bool = True
+    """It is no controller listener."""
 
 
 @dataclass(slots=True)
