@@ -82,9 +82,10 @@ class SigningKeys:
             self._tried_ms = self._clock.monotonic_ms()
 
     def _read(self) -> list[Key]:
+        content = self._source.read()  # A certificate's error is a ValueError too.
         keys = []
         with suppress(*INVALID):
-            for entry in json.loads(self._source.read())["keys"]:
+            for entry in json.loads(content)["keys"]:
                 with suppress(*INVALID):  # A set may also hold keys of other types and uses.
                     if entry.get("use", "sig") == "sig":
                         keys.append(KEY_TYPES[entry["kty"]].import_key(entry))

@@ -24,6 +24,8 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.users import UserAdmin
 from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError
+from flowlog.security.stores import Store
+from flowlog.security.tls import Tls, TlsSettings
 from tests.broker.security.secured import AUDIENCE, ISSUER, Keys
 
 pytestmark = pytest.mark.anyio
@@ -118,8 +120,9 @@ def test_a_listener_must_pin_its_issuer(keys, settings: dict, message: str) -> N
 
 
 @pytest.fixture
-def provider(keys):
+def provider(keys, request):
     """An OAuth provider on loopback: signing keys by GET, tokens by POST."""
+    scheme = getattr(request, "param", "http")
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -140,11 +143,27 @@ def provider(keys):
             pass
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if scheme == "https":
+            context = Tls(TlsSettings(key_store=Store(keys.node)), is_server=True).current()
+            server.socket = context.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
-        yield f"http://127.0.0.1:{server.server_port}"
+        yield f"{scheme}://127.0.0.1:{server.server_port}"
         server.shutdown()
         thread.join()
+
+
+@pytest.mark.parametrize("provider", ["https"], indirect=True)
+async def test_a_provider_that_is_not_trusted_is_logged_as_that(keys, provider, caplog) -> None:
+    with pytest.raises(RefusedError):
+        await checker(keys, jwks_endpoint_url=provider).check(keys.token().encode())
+    assert "certificate verify failed" in caplog.text
+    settings = keys.broker() | {
+        "sasl.oauthbearer.jwks.endpoint.url": provider,
+        "sasl.jaas.config": f'OAuthBearerLoginModule required ssl.truststore.location="{keys.ca}";',
+    }
+    tokens = TokenCheck(ListenerSettings.of("SASL_SSL", settings), SystemClock())
+    assert (await tokens.check(keys.token().encode())).user == "alice"
 
 
 def test_keys_and_tokens_come_from_a_provider(keys, provider: str) -> None:
