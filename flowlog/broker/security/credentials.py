@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.broker.config.listeners import CLIENT_AUTH, ListenerSettings, words
+from flowlog.broker.config.listeners import CLIENT_AUTH, PREFIX, ListenerSettings, words
 from flowlog.broker.config.security_keys import KERBEROS, MECHANISMS
 from flowlog.broker.peers import Dialer
 from flowlog.errors import ConfigError
@@ -16,8 +16,17 @@ from .jaas import jaas_key, jaas_options
 
 
 def tls_settings(listener: ListenerSettings) -> TlsSettings:
-    """The same stores serve the listener and this node's connections to its namesakes."""
+    """For the listener, and for this node's connections to its namesakes. Raises ConfigError."""
     text = listener.text
+    for file, pem in (
+        ("ssl.keystore.location", "ssl.keystore.key"),
+        ("ssl.truststore.location", "ssl.truststore.certificates"),
+    ):
+        if text(file) and text(pem):
+            raise ConfigError(
+                f"the listener {listener.name} has both {file} and {pem}",
+                hint=f"keep one; if listeners differ, give each its own under {PREFIX}NAME.",
+            )
     return TlsSettings(
         key_store=Store(
             text("ssl.keystore.location"),

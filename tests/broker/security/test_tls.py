@@ -186,6 +186,15 @@ def test_pem_may_be_encrypted_and_on_one_line(keys) -> None:
         Tls(TlsSettings(key_store=Store(text=text)), is_server=True)
 
 
+@pytest.mark.parametrize("key", ["ssl.keystore.key", "ssl.truststore.certificates"])
+def test_a_listeners_own_pem_text_is_not_mixed_with_the_general_file(keys, key: str) -> None:
+    other = Authority.create("other CA")
+    text = other.issue("node") if "keystore" in key else other.pem
+    broker = Broker(properties=keys.broker("SSL") | {f"listener.name.ssl.{key}": text})
+    with pytest.raises(ConfigError, match=rf"has both ssl\.\w+\.location and {key}"), broker:
+        pass
+
+
 def test_a_public_bundle_of_authorities_loads_quietly(caplog) -> None:
     """Some of its certificates have serial numbers that stricter parsers refuse."""
     context = client_tls({"security.protocol": "ssl", "ssl.ca.location": certifi.where()}).current()
