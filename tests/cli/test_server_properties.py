@@ -117,6 +117,14 @@ def test_what_cannot_be_done_is_refused(load, more: str, message: str) -> None:
         load(SERVER + more)
 
 
+def test_a_key_whose_lines_are_not_continued_is_not_quoted(load) -> None:
+    lines = ["ssl.keystore.key=-----BEGIN PRIVATE KEY-----", "hunter2", "-----END PRIVATE KEY-----"]
+    with pytest.raises(ConfigError, match=r"ssl\.keystore\.key is cut off") as refused:
+        load("\n".join(lines))
+    assert "hunter2" not in f"{refused.value} {refused.value.hint}"
+    assert "hunter2" in load(" \\\n".join(lines)).string("ssl.keystore.key")
+
+
 def test_flags_replace_the_quorum_of_kafkas_file(load) -> None:
     assert load(SERVER + BROKER, (JOIN, "a:9092")).strings(JOIN) == ("a:9092",)
     config = load(SERVER, (VOTERS, "1@a:9092,2@b:9092"))

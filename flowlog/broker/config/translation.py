@@ -79,6 +79,12 @@ def _check_keys(result: Translation) -> None:
         if general in UNSET_IF_EMPTY and not text.strip():
             del result.settings[name]
             continue
+        if text.count("-----BEGIN ") > text.count("-----END "):
+            # Its other lines would be quoted as unknown settings.
+            raise ConfigError(
+                f"the PEM text in {name} is cut off",
+                hint="in a properties file, end each of its lines but the last with a backslash",
+            )
         if general in BROKER_KEYS:
             BROKER_KEYS[general].validate(text)
             continue
