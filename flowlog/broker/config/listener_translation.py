@@ -191,11 +191,18 @@ def _unused_security(settings: Settings) -> Notes:
     in_use = [ListenerSettings.of(name, settings) for name in names]
     given = [key.name for key in SECURITY_KEYS if settings.get(key.name, "").strip()]
     for start, is_used in (
-        ("ssl.", any(one.has_tls or "OAUTHBEARER" in one.mechanisms for one in in_use)),
+        ("ssl.", any(one.has_tls for one in in_use)),
         ("sasl.enabled", any(one.has_sasl for one in in_use)),
     ):
         if not is_used and (key := next((one for one in given if one.startswith(start)), "")):
             yield f"{key} has no effect: no listener in {LISTENERS} has that protocol"
+    prefixes = tuple(f"{PREFIX}{name.lower()}." for name in names)
+    for key in settings:
+        if key.startswith(PREFIX) and not key.lower().startswith(prefixes):
+            yield f"{key} has no effect: the listeners are named {', '.join(names)}"
+    for key in "super.users", "allow.everyone.if.no.acl.found":
+        if settings.get(key, "").strip() and not settings.get("authorizer.class.name", "").strip():
+            yield f"{key} has no effect: without authorizer.class.name, everyone may do everything"
     for one in in_use:
         if settings.get(CLIENT_AUTH, "none") != "none" and CLIENT_AUTH not in one.settings:
             own_key = f"{PREFIX}{one.name.lower()}.{CLIENT_AUTH}"

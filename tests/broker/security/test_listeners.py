@@ -48,6 +48,28 @@ def test_only_a_secured_listener_opens_to_the_network(protocol, more, is_secured
             refuse_open_listener(given | {"listeners": "A://0.0.0.0:9092"})
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("listener.name.ssl.ssl.client.auth", "required"),
+        ("super.users", "User:admin"),
+        ("allow.everyone.if.no.acl.found", "false"),
+    ],
+)
+def test_a_protection_that_has_no_effect_is_noted(name: str, text: str) -> None:
+    given = {"listeners": "OUT://localhost:1", "listener.security.protocol.map": "OUT:SSL"}
+    [note] = translate(given | {name: text}).notes
+    assert note.startswith(f"{name} has no effect")
+    given = {"listeners": "SSL://localhost:1", "authorizer.class.name": "StandardAuthorizer"}
+    assert not translate(given | {name: text}).notes
+
+
+def test_the_listeners_trust_store_is_not_that_of_the_oauth_provider() -> None:
+    given = {"listeners": "SASL_PLAINTEXT://localhost:1", "sasl.enabled.mechanisms": "OAUTHBEARER"}
+    [note] = translate(given | {"ssl.truststore.location": "ca.pem"}).notes
+    assert note.startswith("ssl.truststore.location has no effect")
+
+
 def test_listen_moves_a_secured_listener_and_does_not_open_it() -> None:
     moved = translate({"listeners": "SASL_SSL://:9092"}, [("listeners", "127.0.0.1:7")])
     assert moved.settings["listeners"] == "SASL_SSL://127.0.0.1:7"
