@@ -92,8 +92,14 @@ def reshape(value: Any, shape: Shape) -> Any:
     parts = parts_of(value) or {}
     by_text = {_text(name): name for name in parts}
     changed = {by_text[at]: reshape(parts[by_text[at]], one) for at, one in inner if at in by_text}
+    value = with_parts(value, changed)
+    return tuple(value) if kind == _TUPLE and type(value) is list else value
+
+
+def with_parts(value: Any, changed: dict[Any, Any]) -> Any:
+    """Replace some of `parts_of` a value: in place, unless it is a tuple."""
     if isinstance(value, tuple):
-        items = (parts | changed).values()
+        items = (dict(enumerate(value)) | changed).values()
         return value._make(items) if hasattr(value, "_make") else tuple(items)
     for name, part in changed.items():
         if hasattr(value, "__setitem__"):
@@ -102,7 +108,7 @@ def reshape(value: Any, shape: Shape) -> Any:
             msgspec.structs.force_setattr(value, name, part)
         else:
             object.__setattr__(value, name, part)
-    return tuple(value) if kind == _TUPLE and type(value) is list else value
+    return value
 
 
 def _text(name: Any) -> int | str:

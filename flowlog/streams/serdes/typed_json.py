@@ -123,6 +123,7 @@ def writes_aliases(models: list[Any]) -> bool:
 def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     from pydantic import PydanticUserError, TypeAdapter
 
+    from .model_decimals import with_exact_decimals
     from .numbers import keep_not_finite
 
     _check_tags(value_type)
@@ -135,8 +136,14 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
         ) from None
     by_alias = writes_aliases(models)
     validate: Any = adapter.validate_json
+    validate_python: Any = adapter.validate_python
     if "by_name" in inspect.signature(validate).parameters:  # since pydantic 2.11
         validate = partial(validate, by_name=True)
+        validate_python = partial(validate_python, by_name=True)
+    if Decimal in types_in(value_type) or "'type': 'decimal'" in repr(adapter.core_schema):
+        validate = with_exact_decimals(
+            validate, validate_python
+        )  # The schema sees through aliases.
 
     def decode(data: bytes) -> Any:
         return validate(data.removeprefix(codecs.BOM_UTF8))
