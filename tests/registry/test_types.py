@@ -14,6 +14,7 @@ from flowlog.registry.types import parse
 from flowlog.registry.types.json_schema_changes import Part, problems
 from flowlog.registry.types.protobuf import indexes_of, read_indexes
 from tests.registry.serving import Gate, serving
+from tests.streams.test_topic_formats import CENTS, MILLIS, record
 
 
 def why(kind, reader, writer):
@@ -35,6 +36,28 @@ def test_avro_refuses_a_change_of_scale_or_time_unit():
     assert "scale 2" in why("AVRO", order(cents | {"scale": 3}), order(cents))
     assert "timestamp-millis" in why("AVRO", order(micros), order(millis))
     assert not why("AVRO", order(millis), order("long"))
+
+
+def test_avro_compares_the_logical_types_of_the_fields_that_it_would_resolve():
+    micros = MILLIS | {"logicalType": "timestamp-micros"}
+    renamed = (
+        record(b={"type": micros, "aliases": ["a"]}),
+        record("N", a=micros) | {"aliases": ["Row"]},
+    )
+    for reader in renamed:
+        assert "timestamp-millis" in why("AVRO", reader, record(a=MILLIS))
+    namesakes = record(x=record("a.Item", at=MILLIS), y=record("b.Item", at=micros))
+    assert not why("AVRO", namesakes, namesakes)
+    assert not why("AVRO", record(a=[MILLIS, CENTS]), record(a=[MILLIS]))
+
+
+def test_json_is_encoded_as_avro_with_defaults_and_within_32_bits():
+    text = json.dumps(record(a="int", b={"type": CENTS, "default": "\xff"}))
+    schema = parse(Resolved(text))
+    encode = schema.json_encoder(None)
+    assert schema.to_json(encode(b'{"a": 1}')) == b'{"a":1,"b":"-0.01"}'
+    with pytest.raises(ValueError, match="32 bits"):
+        encode(b'{"a": 3000000000, "b": 1}')
 
 
 def closed(required=(), **properties):

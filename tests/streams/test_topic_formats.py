@@ -397,3 +397,85 @@ def test_a_dead_letter_with_a_formatted_key_is_replayed(has_state):
         broken.clear()
         t.replay(*t.dead_letters())
         assert [(record.key, record.value) for record in t.read("out")] == [(7, "7 1")]
+
+
+def record(name="Row", **fields):
+    """A field is its type, or a dict with its type and its default or aliases."""
+    own = {
+        n: one if isinstance(one, dict) and one.keys() & {"default", "aliases"} else {"type": one}
+        for n, one in fields.items()
+    }
+    return {"type": "record", "name": name, "fields": [{"name": n, **own[n]} for n in own]}
+
+
+def read_back(form, value, writer=None):
+    """With the schema `writer`, the value is another producer's datum."""
+    app = fl.App("shop")
+    serde = app.topic("in", value=form).value_serde
+    with app.test():
+        return serde.decode(written(app, writer, value) if writer else serde.encode(value))
+
+
+MILLIS = {"type": "long", "logicalType": "timestamp-millis"}
+CENTS = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+SECOND_DAY = datetime(1970, 1, 2, tzinfo=UTC)
+
+
+class Counted(pydantic.BaseModel):
+    kind: Literal["counted"] = "counted"
+    at: int
+
+
+class Timed(pydantic.BaseModel):
+    kind: Literal["timed"] = "timed"
+    at: datetime
+
+
+@pytest.mark.parametrize("at", [SECOND_DAY, datetime(2026, 1, 2, tzinfo=UTC)])
+def test_each_record_of_an_avro_union_keeps_its_own_logical_types(at):
+    assert read_back(fl.avro(Counted | Timed), Timed(at=at)) == Timed(at=at)
+
+
+def test_a_field_that_is_read_by_its_alias_can_be_a_plain_number():
+    reader = record(at={"type": "long", "aliases": ["then"]})
+    assert read_back(fl.avro(Counted, schema=reader), {"then": 5}, record(then=MILLIS)).at == 5
+
+
+@pytest.mark.parametrize("base", [pydantic.BaseModel, msgspec.Struct])
+def test_a_readers_logical_types_apply_to_its_defaults_and_to_plain_values(base):
+    class Row(base):
+        old: datetime | None
+        at: datetime
+        totals: list[Decimal]
+
+    reader = record(
+        old=["null", MILLIS],
+        at={"type": MILLIS, "default": 86_400_000},
+        totals={"type": {"type": "array", "items": CENTS}, "default": ["\xff"]},
+    )
+    found = read_back(fl.avro(Row, schema=reader), {"old": 86_400_000}, record(old="long"))
+    assert found == Row(old=SECOND_DAY, at=SECOND_DAY, totals=[Decimal("-0.01")])
+
+
+class Sparse(msgspec.Struct, omit_defaults=True):
+    total: Decimal = Decimal("0.5")
+
+
+def test_defaults_of_decimals_and_bytes_are_written_as_avro():
+    order = msgspec.json.decode(b'{"customer": 1}', type=Order)
+    assert read_back(fl.avro(Order), order) == Order(1, id=order.id)
+    assert read_back(fl.avro(Sparse | None), Sparse()) == Sparse()
+
+
+def test_a_struct_that_omits_defaults_does_not_get_those_of_a_given_schema():
+    with pytest.raises(ConfigError, match="omit_defaults"):
+        fl.avro(Sparse, schema=record(total={"type": CENTS, "default": "\0"}))
+
+
+def test_an_integer_that_does_not_fit_its_avro_type_is_refused():
+    narrow = fl.avro(Visit, schema=VISIT)
+    assert read_back(narrow, Visit(2**31 - 1, 1.0)).at == 2**31 - 1
+    with pytest.raises(ValueError, match="32 bits"):
+        read_back(narrow, Visit(2**31, 1.0))
+    with pytest.raises(ValueError, match="would be read back"):
+        read_back(fl.avro(list[float | int]), [2**53 + 1])

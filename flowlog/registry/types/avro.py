@@ -16,6 +16,7 @@ from uuid import UUID
 
 import fastavro
 import msgspec
+from fastavro.read import LOGICAL_READERS
 
 from flowlog.extras import require
 from flowlog.registry.errors import InvalidSchemaError
@@ -38,6 +39,7 @@ _CLASSES: Final[dict[str, Any]] = {
     **dict.fromkeys(("string", "enum"), str),
     **dict.fromkeys(("bytes", "fixed"), bytes),
 }
+_CONTAINERS: Final = {"array": list, "map": dict, "record": dict, "error": dict}
 
 
 class Parsed:
@@ -86,28 +88,44 @@ class Parsed:
         if result.compatibility is not compatibility.SchemaCompatibilityType.compatible:
             kinds = sorted({one.value.replace("_", " ") for one in result.incompatibilities})
             yield f"{', '.join(kinds)}: {'; '.join(sorted(result.messages))}"
-        written = dict(writer._logical_types())
-        for place, meaning in self._logical_types():  # The library compares only the bytes.
-            if written.get(place, meaning) != meaning:
-                yield f"{place} is written as {written[place]} and would be read as {meaning}"
+        for place, written, read in self.pairs(writer):  # The library compares only the bytes.
+            before, after = _meaning(written), _meaning(read)
+            if before and after and before != after:
+                yield f"{place} is written as {before} and would be read as {after}"
 
-    def _logical_types(self) -> Iterator[tuple[str, str]]:
-        records = [one for one in self.named.values() if one["type"] == "record"]
-        fields = [(f"{one['name']}.{f['name']}", f) for one in records for f in one["fields"]]
-        for place, field in [("the value", {"type": self.schema}), *fields]:
-            if found := sorted(self._meanings(field["type"])):
-                yield ".".join(place.split(".")[-2:]), " or ".join(found)
+    def pairs(self, writer: Parsed) -> Iterator[tuple[str, Any, Any]]:
+        """Each type in the writer's schema that has a counterpart here: its place, and the two."""
+        waiting, seen = [("the value", writer.schema, self.schema)], set()
+        while waiting:
+            place, writtens, reads = waiting.pop()
+            for written in writer._branches(writtens):
+                if (read := _counterpart(written, self._branches(reads))) is None:
+                    continue
+                yield place, written, read
+                if name := {"array": "items", "map": "values"}.get(written["type"]):
+                    waiting.append((place, written[name], read[name]))
+                if "fields" in written and (names := (written["name"], read["name"])) not in seen:
+                    seen.add(names)
+                    types = {field["name"]: field["type"] for field in written["fields"]}
+                    for field in read["fields"]:
+                        if found := [types[name] for name in _names(field) if name in types]:
+                            inner = f"{_names(read)[0]}.{field['name']}"
+                            waiting.append((inner, found[0], field["type"]))
 
-    def _meanings(self, schema: Any) -> set[str]:
-        schema = self.definition(schema)
-        if isinstance(schema, list):
-            return {meaning for branch in schema for meaning in self._meanings(branch)}
-        if inner := schema.get("items") or schema.get("values"):
-            return self._meanings(inner)
-        logical = schema.get("logicalType")
-        if logical == "decimal":
-            return {f"a decimal of scale {schema.get('scale', 0)}"}
-        return {logical} if logical in LOGICAL_CLASSES else set()
+    def _branches(self, schema: Any) -> list[Any]:
+        return [self.definition(one) for one in (schema if isinstance(schema, list) else [schema])]
+
+    @cached_property
+    def _types(self) -> list[Any]:
+        return [one for _, one, _ in self.pairs(self)]
+
+    @cached_property
+    def _has_logical_types(self) -> bool:
+        return any(map(_meaning, self._types))
+
+    @cached_property
+    def _has_small_integers(self) -> bool:
+        return any(one["type"] == "int" and not _meaning(one) for one in self._types)
 
     def definition(self, schema: Any) -> Any:
         """A part of the schema as a dict, or as a list for a union."""
@@ -120,12 +138,45 @@ class Parsed:
         datum = fastavro.schemaless_reader(stream, self.schema, reader and reader.schema)
         if stream.tell() != len(data):
             raise ValueError(f"{len(data) - stream.tell()} bytes follow the Avro value")
+        if reader is not None and reader._has_logical_types:
+            return reader._completed(reader.schema, datum)
         return datum
+
+    def _completed(self, schema: Any, datum: Any) -> Any:
+        """With its defaults, and with logical types in place of plain values.
+
+        fastavro takes a default as JSON spells it, and knows only the writer's logical types.
+        """
+        kind, branches = type(datum), self._branches(schema)
+        if len(branches) > 1:
+            branches = [one for one in branches if _may_hold(one, datum)]
+        if len(branches) != 1:
+            return datum
+        own = branches[0]
+        if kind is dict and "fields" in own:
+            return datum | {
+                f["name"]: self._completed(f["type"], datum.get(f["name"], f.get("default")))
+                for f in own["fields"]
+                if f["name"] in datum or "default" in f
+            }
+        if kind is dict and "values" in own:
+            return {name: self._completed(own["values"], one) for name, one in datum.items()}
+        if kind is list and "items" in own:
+            return [self._completed(own["items"], one) for one in datum]
+        if kind is str and own["type"] in ("bytes", "fixed"):
+            datum = datum.encode("latin-1")
+        convert = LOGICAL_READERS.get(f"{own['type']}-{own.get('logicalType')}")
+        is_plain = type(datum) is _CLASSES.get(own["type"])
+        return convert(datum, own, None) if convert and is_plain else datum
 
     def write(self, datum: Any) -> bytes:
         """The payload. fastavro rounds and converts some values; see `write_exactly`."""
         stream = BytesIO()
-        fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=True)
+        try:
+            fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=True)
+        except (TypeError, ValueError):  # It cannot write the default of bytes or of a decimal.
+            stream, datum = BytesIO(), self._completed(self.schema, datum)
+            fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=True)
         return stream.getvalue()
 
     def write_exactly(self, datum: Any) -> bytes:
@@ -133,6 +184,11 @@ class Parsed:
         payload = self.write(datum)
         if (back := self.read(payload)) != datum and (loss := next(_losses(datum, back), None)):
             raise ValueError(loss)
+        if self._has_small_integers:  # fastavro writes and reads an int as a long.
+            try:
+                fastavro.validate(back, self.schema)
+            except fastavro.validation.ValidationError as error:
+                raise ValueError(f"an int has 32 bits in Avro: {error.errors[0]}") from None
         return payload
 
     def to_json(self, payload: bytes) -> bytes:
@@ -177,6 +233,36 @@ class Parsed:
             with suppress(ValueError):
                 return self._datum(branch, plain, path)
         raise ValueError(f"{path} is {plain!r:.60}, which fits no type of its union")
+
+
+def _meaning(schema: Any) -> str | None:
+    logical = schema.get("logicalType")
+    if logical == "decimal":
+        return f"a decimal of scale {schema.get('scale', 0)}"
+    return logical if logical in LOGICAL_CLASSES else None
+
+
+def _names(named: Any) -> list[str]:
+    """The name and the aliases of a type or a field, without namespaces."""
+    return [name.rpartition(".")[2] for name in (named["name"], *named.get("aliases", ()))]
+
+
+def _counterpart(written: Any, branches: list[Any]) -> Any:
+    """The one that reads the type, or None. Names count only if there is a choice."""
+    found = [one for one in branches if one["type"] == written["type"]]
+    if not found and written["type"] == "int":
+        found = [one for one in branches if one["type"] == "long"]
+    if len(found) > 1 and "name" in written:
+        same = [one for one in found if one["name"] == written["name"]]
+        found = same or [one for one in found if _names(written)[0] in _names(one)]
+    return found[0] if found else None
+
+
+def _may_hold(branch: Any, datum: Any) -> bool:
+    kind = _CONTAINERS.get(branch["type"]) or _CLASSES[branch["type"]]
+    if type(datum) is dict and "fields" in branch:
+        return bool(datum.keys() <= {field["name"] for field in branch["fields"]})
+    return type(datum) is kind or (type(datum) is str and kind is bytes)
 
 
 def _defined_once(schema: Any, named: dict[str, Any], seen: set[str]) -> Any:

@@ -11,7 +11,8 @@ from flowlog.errors import ConfigError
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.schemas import HEAD_BYTES, Resolved, Schema, id_in
 from flowlog.registry.types.avro import Parsed
-from flowlog.streams.serdes.exact import proof_for
+from flowlog.streams.serdes.exact import atoms_of, proof_for
+from flowlog.streams.serdes.typed_json import type_name, types_in
 
 from .avro_schema import schema_of
 from .binding import Codec, Place, Registration
@@ -26,6 +27,12 @@ class Avro:
         self, kind: Any, text: str | None, scale: Scale | None, registration: Registration
     ) -> None:
         """Without `text`, the schema is derived. Raises ConfigError if it is not valid."""
+        for one in types_in(kind) if text else ():
+            if getattr(getattr(one, "__struct_config__", None), "omit_defaults", False):
+                raise ConfigError(
+                    f"{type_name(one)} has omit_defaults, so the defaults of schema= would replace its own",
+                    hint="leave it out: Avro writes every field",
+                )
         self._kind = kind
         self._is_derived = text is None
         self._text = text or json.dumps(schema_of(kind, scale), separators=(",", ":"))
@@ -48,7 +55,8 @@ class Avro:
         own, dump = self._own, dumper(self._kind)
         if not self._is_derived:  # Its defaults may not be those of the class.
             dump = with_defaults(self._kind, dump)
-        if not self._is_derived or "logicalType" in self._text:
+        may_round = any({int, float} <= (atoms_of(one) or set()) for one in types_in(self._kind))
+        if not self._is_derived or "logicalType" in self._text or may_round:
             return lambda value: own.write_exactly(dump(value))
         is_exact = proof_for(self._kind)
         return lambda value: (own.write if is_exact(value) else own.write_exactly)(dump(value))
@@ -65,31 +73,8 @@ class Avro:
     def _reader(self, registry: AnyRegistry, schema_id: int) -> Callable[[bytes], Any]:
         """A class needs no Avro resolution: it matches fields by name, whatever the record's is."""
         writer, load = writer_schema(registry, schema_id, "AVRO"), loader(self._kind)
-        _keep_raw(writer, writer.schema, self._own, self._own.schema, set())
+        for _, written, read in self._own.pairs(writer):
+            if "logicalType" not in read:  # The class has the plain type, as `int` for a time.
+                written.pop("logicalType", None)
         reader = None if self._is_derived or writer.identity == self._own.identity else self._own
         return lambda data: load(writer.read(data, HEAD_BYTES, reader))
-
-
-def _keep_raw(writer: Parsed, written: Any, reader: Parsed, read: Any, seen: set[Any]) -> None:
-    """Remove the writer's logical types where the reader has their plain type, as `int` for a time."""
-    if (pair := (id(written), id(read))) in seen:
-        return
-    seen.add(pair)
-    writtens, reads = _branches(writer, written), _branches(reader, read)
-    for one in writtens:
-        kinds = ("int", "long") if one["type"] == "int" else (one["type"],)
-        other = next((branch for branch in reads if branch["type"] in kinds), None)
-        if other is None:
-            continue
-        if "logicalType" not in other:
-            one.pop("logicalType", None)
-        for name in one.keys() & {"items", "values"}:
-            _keep_raw(writer, one[name], reader, other[name], seen)
-        fields = {field["name"]: field["type"] for field in other.get("fields", ())}
-        for field in one.get("fields", ()):
-            if field["name"] in fields:
-                _keep_raw(writer, field["type"], reader, fields[field["name"]], seen)
-
-
-def _branches(parsed: Parsed, schema: Any) -> list[Any]:
-    return [parsed.definition(one) for one in (schema if isinstance(schema, list) else [schema])]
