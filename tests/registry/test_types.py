@@ -170,6 +170,18 @@ def test_protobuf_changes(reader, writer, reason):
     assert bool(found) == bool(reason)
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("label", ["", "optional"])
+def test_a_map_is_read_as_confluents_java_serializer_spells_it(label):
+    entry = f"option map_entry = true; {label} string key = 1; {label} int32 value = 2;"
+    body = f"repeated .M.TagsEntry tags = 1; message TagsEntry {{ {entry} }}"
+    java, usual = (
+        parse(Resolved(proto(one), "PROTOBUF")) for one in (body, "map<string, int32> tags = 1;")
+    )
+    assert java.identity == usual.identity
+    assert java.to_json(usual.json_encoder(None)(b'{"tags": {"a": 1}}')) == b'{"tags":{"a":1}}'
+
+
 EVERYTHING = """
 syntax = "proto3";
 package shop.v1;

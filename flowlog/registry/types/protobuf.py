@@ -36,6 +36,9 @@ COMPILE_TIMEOUT_S: Final = 30
 
 _OWN_NAME: Final = "flowlog-schema.proto"
 _IMPORT: Final = re.compile(r"""["']((?:google|confluent)(?:/[a-z][a-z_]*)+)\.proto["']""")
+_MAP_OPTION: Final = re.compile(r"\boption\s+map_entry\s*=\s*true\s*;")
+"""Confluent's Java serializer may spell a map as a message with this option, which protoc refuses."""
+_MAP_MARK: Final = "flowlog_map_entry"
 
 
 class Parsed:
@@ -207,6 +210,7 @@ def _built_in(path: str) -> Any:
 def _compile(text: str, imports: dict[str, Any]) -> Any:
     """protoc gets its imports as descriptors, so no name in a schema becomes a path."""
     require("grpc_tools", extra="protobuf", needed_by="reading the text of a .proto file")
+    text = _MAP_OPTION.sub(f'reserved "{_MAP_MARK}";', text)
     with TemporaryDirectory(prefix="flowlog-protoc-") as name:
         folder = Path(name)
         (folder / "text").mkdir()
@@ -225,7 +229,21 @@ def _compile(text: str, imports: dict[str, Any]) -> Any:
         if done.returncode:
             said = done.stderr.decode(errors="replace").replace(f"{_OWN_NAME}:", "line ")
             raise InvalidSchemaError(" ".join(said.split())[:1000])
-        return FileDescriptorSet.FromString((folder / "out").read_bytes()).file[0]
+        file = FileDescriptorSet.FromString((folder / "out").read_bytes()).file[0]
+    _restore_maps(file.message_type)
+    return file
+
+
+def _restore_maps(messages: Sequence[Any]) -> None:
+    for message in messages:
+        if _MAP_MARK in message.reserved_name:
+            message.reserved_name.remove(_MAP_MARK)
+            message.options.map_entry = True
+            message.ClearField("oneof_decl")  # Its key and value may be declared `optional`.
+            for field in message.field:
+                field.ClearField("oneof_index")
+                field.ClearField("proto3_optional")
+        _restore_maps(message.nested_type)
 
 
 def _drop_usual_json_names(fields: Sequence[Any], messages: Sequence[Any]) -> None:
