@@ -2,15 +2,20 @@
 
 import asyncio
 import json
+from base64 import b64encode
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from uuid import UUID
 
+import pydantic
 import pytest
+from pydantic.alias_generators import to_camel
 
 import flowlog as fl
+from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError
-from tests.streams.test_topic_formats import written
+from tests.streams.test_topic_formats import record, written
 
 
 @dataclass
@@ -72,7 +77,7 @@ def test_a_table_has_plain_keys_and_typed_rows_and_applies_deletes(has_schemas):
             t.send_raw(topic, event("d", None, columns), key=key(8, has_schemas))
         for number in range(50):
             t.send(asked, "?", key=number)
-        assert [record.value for record in t.read("totals")] == ["-99.95 2026-03-31"] * 49
+        assert [one.value for one in t.read("totals")] == ["-99.95 2026-03-31"] * 49
         assert (asyncio.run(orders.get(7)), asyncio.run(orders.get(8))) == (ORDER, None)
         found = [asyncio.run(by_text.get(key(n, has_schemas).decode())) for n in (7, 8)]
         assert found == [ORDER, None]
@@ -84,6 +89,10 @@ def column(kind, value, schema=None, **options):
     app = fl.App("shop")
     topic = app.topic("rows", value=fl.debezium(make_dataclass("Row", [("a", kind)]), **options))
     return topic.value_serde.decode(event("c", {"a": value}, schema and {"a": schema})).a
+
+
+LONG = "12345678901234567890.12"
+UNAVAILABLE = "__debezium_unavailable_value"
 
 
 def named(name):
@@ -108,6 +117,18 @@ def named(name):
         (int, 5, named("NanoTimestamp"), {}, 5),
         (bytes, "fQ==", None, {}, b"}"),
         (dict[str, int], '{"b": 1}', None, {}, {"b": 1}),
+        (dict[str, Decimal], f'{{"b": {LONG}}}', None, {}, {"b": Decimal(LONG)}),
+        (
+            list[Order],
+            f'[{{"id": 1, "total": {LONG}, "created": null, "paid_at": null, "due": null}}]',
+            None,
+            {},
+            [Order(1, Decimal(LONG), None, None, None)],
+        ),
+        (dict, {"x": 0.1, "srid": None}, None, {}, {"x": 0.1, "srid": None}),
+        (str, "fQ==", None, {"scale": {"a": 2}}, "1.25"),
+        (int, "fQ==", None, {"scale": {"a": 0}}, 125),
+        (datetime, 253402214400000000, None, {"time_unit": "us"}, datetime(9999, 12, 31)),
     ],
 )
 def test_columns_are_exact(kind, value, schema, options, expected):
@@ -122,7 +143,14 @@ def test_columns_are_exact(kind, value, schema, options, expected):
         (time, 5, None, "add time_unit"),
         (datetime, 5, named("NanoTimestamp"), "no nanoseconds"),
         (datetime, 5, named("Date"), "a Date, not a datetime"),
-        (str, "__debezium_unavailable_value", None, "REPLICA IDENTITY"),
+        (datetime, 253402214400000000, None, "add time_unit"),  # 9999, or 1978 in nanoseconds
+        (datetime, -62135596800000, None, "add time_unit"),  # the year 1, or 1968 in microseconds
+        (str, UNAVAILABLE, None, "REPLICA IDENTITY"),
+        (str, b64encode(UNAVAILABLE.encode()).decode(), None, "REPLICA IDENTITY"),
+        (list[int], list(UNAVAILABLE.encode()), None, "REPLICA IDENTITY"),
+        (list[date], list(UNAVAILABLE.encode()), None, "REPLICA IDENTITY"),
+        (list[UUID], ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"], None, "REPLICA IDENTITY"),
+        (dict[str, str], json.dumps({UNAVAILABLE: UNAVAILABLE}), None, "REPLICA IDENTITY"),
     ],
 )
 def test_a_column_that_cannot_be_read_exactly_is_an_error(kind, value, schema, reason):
@@ -146,13 +174,6 @@ def test_a_record_that_a_table_cannot_follow_is_an_error(own_key, value, reason)
 
 
 def test_events_in_avro_with_a_key_of_two_columns():
-    def record(name, **fields):
-        return {
-            "type": "record",
-            "name": name,
-            "fields": [{"name": n, "type": t} for n, t in fields.items()],
-        }
-
     row = record(
         "Value",
         id="int",
@@ -170,3 +191,30 @@ def test_events_in_avro_with_a_key_of_two_columns():
         after = ROW | {"total": ORDER.total}
         t.send_raw("orders", written(app, envelope, {"after": after, "op": "c"}), key=own_key)
         assert asyncio.run(orders.get(("a", 7))) == ORDER
+
+
+class Aliased(pydantic.BaseModel, alias_generator=to_camel, extra="allow"):
+    total_due: Decimal = Decimal(0)
+    count: int = pydantic.Field(0, validation_alias="n")
+    due: date | None = pydantic.Field(None, validation_alias=pydantic.AliasChoices("d", "day"))
+
+
+def test_a_model_gets_its_columns_under_each_name_that_it_reads():
+    topic = fl.App("shop").topic("rows", value=fl.debezium(Aliased, scale={"total_due": 2}))
+    row = topic.value_serde.decode(event("c", {"total_due": "fQ==", "n": 2, "day": 1, "more": 3}))
+    assert dict(row) == {
+        "total_due": Decimal("1.25"),
+        "count": 2,
+        "due": date(1970, 1, 2),
+        "more": 3,
+    }
+
+
+def test_a_time_unit_for_no_field_is_refused():
+    with pytest.raises(ConfigError, match="craeted"):
+        fl.debezium(Order, time_unit={"craeted": "us"})
+
+
+def test_a_decimal_key_that_flowlog_writes_is_not_read_as_base64():
+    topic = fl.App("shop").topic("rows", key=fl.debezium_key("id", Decimal, scale=0), value=str)
+    assert topic.key_serde.decode(topic.key_serde.encode(Decimal(1234))) == 1234

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import types
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import partial
@@ -62,6 +62,20 @@ def fields_of(kind: Any, *, by_alias: bool = True) -> list[Field] | None:
     if typing.is_typeddict(kind):
         return [Field(name, hint) for name, hint in typing.get_type_hints(kind).items()]
     return None
+
+
+def columns_of(kind: Any) -> dict[str, Any]:
+    """The types of a class's fields, under each name that they are read by."""
+    declared = getattr(kind, "__pydantic_fields__", None)
+    if not declared:
+        return {field.name: field.type for field in fields_of(kind) or ()}
+    columns = {name: one.annotation for name, one in declared.items()}
+    for one in declared.values():
+        for alias in getattr(one.validation_alias, "choices", [one.validation_alias]):
+            name, *inner = getattr(alias, "path", [alias])
+            if name is not None:
+                columns[name] = dict if inner else one.annotation
+    return columns
 
 
 def _field(name: str, hint: Any, declared: Any) -> Field:
@@ -138,11 +152,17 @@ def scale_of(scale: Scale | None, name: str) -> int | None:
     return scale.get(name) if isinstance(scale, Mapping) else scale
 
 
-def check_scale(scale: Scale | None, kind: Any, most: int) -> None:
-    """Raises ConfigError for a scale beyond `most`, or a name that no field has."""
-    given = scale if isinstance(scale, Mapping) else {} if scale is None else {"": scale}
-    if not all(type(one) is int and 0 <= one <= most for one in given.values()):
+def check_scale(scale: Scale | None, most: int) -> None:
+    """Raises ConfigError for a scale beyond `most`."""
+    given = scale.values() if isinstance(scale, Mapping) else [] if scale is None else [scale]
+    if not all(type(one) is int and 0 <= one <= most for one in given):
         raise ConfigError(f"scale={scale!r}", hint='as in scale=2, or scale={"total": 2}')
-    names = {"", *(field.name for one in types_in(kind) for field in fields_of(one) or ())}
-    if unknown := given.keys() - names:
-        raise ConfigError(f"scale= names {min(unknown)!r}, and {type_name(kind)} has no such field")
+
+
+def check_names(kind: Any, names: Collection[str], **options: Any) -> None:
+    """Raises ConfigError if an option that is given by field has a name that is not among these."""
+    for option, given in options.items():
+        if isinstance(given, Mapping) and (unknown := given.keys() - names):
+            raise ConfigError(
+                f"{option}= names {min(unknown)!r}, and {type_name(kind)} has no such field"
+            )

@@ -17,7 +17,7 @@ from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
 from flowlog.streams.serdes.typed_json import json_serde
 
 from .binding import Codec, Place
-from .classes import fields_of, loader
+from .classes import columns_of, loader
 from .debezium_columns import Column, Columns, field_kind
 from .link import AnyRegistry, Cached, writer_schema
 
@@ -32,10 +32,16 @@ _OWN_EVENT: Final = b'{"op":"c","source":{"connector":"flowlog"},"before":null,"
 _parts: Final = partial(msgspec.json.decode, type=dict[str, msgspec.Raw])
 
 
+def _key_json(key: dict[str, Any]) -> bytes:
+    """A decimal is a number: the text "1234" would be read as base64."""
+    return msgspec.json.Encoder(decimal_format="number").encode(key)
+
+
 def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
     """For values. A delete is read as None."""
     plain, load, read = json_serde(kind), loader(kind), _reader(place, "after")
-    kinds = {field.name: field_kind(field.type) for field in fields_of(kind) or ()}
+    kinds = {name: field_kind(hint) for name, hint in columns_of(kind).items()}
+    takes_all = not kinds or getattr(kind, "model_config", {}).get("extra") == "allow"
 
     def decode(data: bytes) -> Any:
         if data.startswith(_OWN_EVENT):
@@ -53,7 +59,7 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
             {
                 name: columns.convert(name, value, kinds.get(name, Any), schemas.get(name, {}))
                 for name, value in row.items()
-                if name in kinds or not kinds
+                if takes_all or name in kinds
             }
         )
 
@@ -66,7 +72,7 @@ def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -
     kinds = [field_kind(one) for one in (typing.get_args(kind) if is_tuple else [kind])]
 
     def encode(key: Any) -> bytes:
-        return msgspec.json.encode(dict(zip(names, key if is_tuple else [key], strict=True)))
+        return _key_json(dict(zip(names, key if is_tuple else [key], strict=True)))
 
     def decode(data: bytes) -> Any:
         key, schemas = read(data)

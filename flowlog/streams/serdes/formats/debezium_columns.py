@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import typing
-from base64 import b64decode
-from collections.abc import Mapping
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import cache
 from typing import Any, Final, Literal
 
 import msgspec
+
+from flowlog.streams.serdes.typed_json import is_dict, json_serde, types_in
 
 from .classes import Scale, bare, branches_of, fields_of, scale_of
 
@@ -24,7 +27,19 @@ _EPOCH: Final = datetime(1970, 1, 1)
 _DAY_NS: Final = 86_400 * 10**9
 _YEAR_NS: Final = 365 * _DAY_NS
 _UNAVAILABLE: Final = "__debezium_unavailable_value"
-_PLACEHOLDERS: Final = (_UNAVAILABLE, _UNAVAILABLE.encode())
+_PLACEHOLDERS: Final = (
+    _UNAVAILABLE,
+    _UNAVAILABLE.encode(),
+    b64encode(_UNAVAILABLE.encode()).decode(),  # bytea
+    list(_UNAVAILABLE.encode()),  # an array of numbers or times
+    ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],  # an array of UUIDs
+    {_UNAVAILABLE: _UNAVAILABLE},  # hstore
+    f'{{"{_UNAVAILABLE}":"{_UNAVAILABLE}"}}',
+)
+_ENDS_OF_TIME: Final = tuple(
+    (day - _EPOCH).days * _DAY_NS for day in (datetime.min, datetime(9999, 12, 31))
+)
+"""Tables have them for "always" and "never". In the next finer unit, they are in 1968 and 1978."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +53,8 @@ class Columns:
     def convert(self, name: str, value: Any, kind: Any, column: Column) -> Any:
         """`kind` is from `field_kind`. Raises ValueError unless the result is sure to be exact."""
         try:
-            value = self._convert(name, value, kind, column)
+            if value not in _PLACEHOLDERS:
+                value = self._convert(name, value, kind, column)
         except (ValueError, ArithmeticError) as error:
             raise ValueError(f"column {name}: {error}") from None
         if value in _PLACEHOLDERS:
@@ -55,19 +71,25 @@ class Columns:
             return [self.convert(name, one, item, column.get("items", {})) for one in value]
         if value is None:
             return None
-        if kind is Decimal or meaning.endswith("Decimal") or isinstance(value, Decimal):
+        has_scale = isinstance(self.scale, Mapping) and name in self.scale
+        is_decimal = (
+            has_scale or meaning.endswith("Decimal") or column.get("logicalType") == "decimal"
+        )
+        if kind is Decimal or is_decimal or isinstance(value, Decimal):
             number = self._decimal(name, value, column)
             if kind is int and number == int(number):
                 return int(number)
-            is_float = kind is float or (kind is Any and not meaning)
+            is_float = kind is float or (kind is Any and not is_decimal)
             return float(number) if is_float else str(number) if kind is str else number
         if type(value) is int and kind in (date, datetime, time, timedelta):
             return self._time(name, value, kind, meaning)
-        if isinstance(value, str) and value != _UNAVAILABLE:
+        if isinstance(value, str):
             if kind is bytes:
                 return b64decode(value, validate=True)
             if (typing.get_origin(kind) or kind) in (dict, list) or fields_of(kind):
-                return msgspec.json.decode(value)  # A JSON column comes as text.
+                return _json_reader(kind)(value.encode())  # A JSON column comes as text.
+        if isinstance(value, dict) and is_dict(kind) and column.get("type") != "record":
+            return {n: float(one) if type(one) is Decimal else one for n, one in value.items()}
         return value
 
     def _decimal(self, name: str, value: Any, column: Column) -> Decimal:
@@ -117,6 +139,8 @@ class Columns:
             years = number * unit_ns / _YEAR_NS
             if kind is datetime and -70 <= years < 230 and abs(years) >= 1:
                 return likely
+            if any(0 <= number * unit_ns - end_ns <= _DAY_NS for end_ns in _ENDS_OF_TIME):
+                break
         raise ValueError(
             f'the record does not say the unit of {number}; add time_unit={{"{name}": "us"}}, or "ms"'
             " for a column with at most three digits after the seconds"
@@ -127,6 +151,12 @@ def field_kind(hint: Any) -> Any:
     """A field's type, without `| None`."""
     kinds = [bare(one) for one in branches_of(hint) if one is not type(None)]
     return kinds[0] if len(kinds) == 1 else Any
+
+
+@cache
+def _json_reader(kind: Any) -> Callable[[bytes], Any]:
+    """Without the type, a number would pass through a float."""
+    return json_serde(kind).decode if Decimal in types_in(kind) else msgspec.json.decode
 
 
 def _scaled(unscaled: str | bytes, scale: int) -> Decimal:

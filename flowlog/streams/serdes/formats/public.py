@@ -18,10 +18,19 @@ from flowlog.streams.serdes.messages import is_message
 from flowlog.streams.serdes.numbers import plain_number
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.serdes.typed_json import is_dict, json_serde, models_in, type_name
+from flowlog.streams.serdes.typed_json import is_dict, json_serde, models_in, type_name, types_in
 
 from .binding import Codec, Registration, topic_format
-from .classes import Scale, check_scale, dumper, fields_of, loader, with_defaults
+from .classes import (
+    Scale,
+    check_names,
+    check_scale,
+    columns_of,
+    dumper,
+    fields_of,
+    loader,
+    with_defaults,
+)
 from .debezium import key_codec, row_codec
 from .debezium_columns import NANOSECONDS, Columns, Unit
 
@@ -88,7 +97,9 @@ def avro(
     from .avro_schema import PRECISION
 
     serde_for(kind)
-    check_scale(scale, kind, PRECISION)
+    check_scale(scale, PRECISION)
+    names = {field.name for one in types_in(kind) for field in fields_of(one) or ()}
+    check_names(kind, names, scale=scale)
     if schema is not None and scale is not None:
         raise ConfigError("scale= is for a derived schema", hint="schema= has its own scales")
     own = Avro(kind, _text(schema), scale, Registration(subject, register))
@@ -151,7 +162,7 @@ def debezium(
         raise ConfigError(
             f"{type_name(kind)} is not a row", hint="use a class with fields, or dict"
         )
-    check_scale(scale, kind, _DECIMAL_DIGITS_MAX)
+    check_names(kind, columns_of(kind), scale=scale, time_unit=time_unit)
     columns = _columns(scale, time_unit, decimal_mode)
     return topic_format("debezium", kind, partial(row_codec, kind, columns))
 
@@ -176,7 +187,7 @@ def debezium_key(
             f"the columns {names} do not fit {type_name(kind)}",
             hint='as in fl.debezium_key(["shop", "id"], tuple[str, int])',
         )
-    check_scale(scale, kind, _DECIMAL_DIGITS_MAX)
+    check_names(kind, names, scale=scale, time_unit=time_unit)
     columns = _columns(scale, time_unit, decimal_mode)
     return topic_format("debezium", kind, partial(key_codec, names, kind, columns))
 
@@ -187,6 +198,7 @@ def _to_json(value: Any) -> bytes:
 
 
 def _columns(scale: Scale | None, time_unit: Any, decimal_mode: Any) -> Columns:
+    check_scale(scale, _DECIMAL_DIGITS_MAX)
     units = time_unit.values() if isinstance(time_unit, Mapping) else [time_unit or "ms"]
     if not all(unit in NANOSECONDS for unit in units):
         raise ConfigError(f"time_unit={time_unit!r}", hint='"ms", "us" or "ns"')
