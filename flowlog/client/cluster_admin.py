@@ -116,6 +116,11 @@ class QuorumState(NamedTuple):
     high_watermark: int
     members: tuple[QuorumMember, ...]
 
+    @property
+    def time_ms(self) -> int | None:
+        """The leader's clock: it gives the present as the time of its own last fetch."""
+        return next((one.fetched_ms for one in self.members if one.node_id == self.leader), None)
+
     def problems(self, now_ms: int) -> list[Problem]:
         """Voters that have not fetched recently, or that came back with another folder."""
         observers = {m.node_id: m.fetched_ms or 0 for m in self.members if not m.is_voter}
@@ -242,19 +247,19 @@ class ClusterAdmin:
                 except OSError as error:
                     detail = f"cannot connect to {broker.address}, which it advertises: {error}"
                     found.append(Problem("unreachable", f"broker {broker.node_id}", detail))
-                else:
-                    found += self._set_aside_on(broker)
+                    continue
+                try:
+                    found += self.set_aside_on(broker)
+                except ClientError as error:
+                    self._wire.close()
+                    found.append(Problem("unreachable", f"broker {broker.node_id}", str(error)))
         return found
 
-    def _set_aside_on(self, broker: Broker) -> list[Problem]:
+    def set_aside_on(self, broker: Broker) -> list[Problem]:
         """Records that this broker has kept, because their partition's leader lacks them."""
         request = messages.describe_log_dirs.DescribeLogDirsRequest(topics=())
-        try:
-            response = self._wire.call(broker.address, DESCRIBE_LOG_DIRS, (1, 4), request)
-            check(response.error_code, "describe the data directories", needs=DESCRIBING)
-        except ClientError as error:
-            self._wire.close()
-            return [Problem("unreachable", f"broker {broker.node_id}", str(error))]
+        response = self._wire.call(broker.address, DESCRIBE_LOG_DIRS, (1, 4), request)
+        check(response.error_code, "describe the data directories", needs=DESCRIBING)
         return [
             Problem(
                 "set-aside",

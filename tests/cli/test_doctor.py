@@ -29,6 +29,7 @@ from flowlog.client.cluster_admin import (
     QuorumMember,
     QuorumState,
 )
+from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.ports import free_ports
 from flowlog.streams.runtime.activity.report import (
@@ -42,6 +43,7 @@ from flowlog.streams.runtime.activity.summary import AppActivity, StepActivity, 
 from flowlog.streams.runtime.readiness import STUCK
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.security.secured import Keys
+from tests.console.world import broker_with_set_aside_records
 from tests.e2e.running_worker import RunningWorker
 
 APP = """
@@ -208,6 +210,7 @@ def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeyp
     partitions.append(PartitionState("b", 0, None, (3,), (3,)))
     state = ClusterState("id", QuorumState(1, 1, 5, members), brokers, tuple(partitions), ())
     monkeypatch.setattr(cluster_checks.ClusterAdmin, "describe", lambda admin: state)
+    monkeypatch.setattr(cluster_checks.ClusterAdmin, "set_aside_on", lambda admin, broker: [])
     findings = cluster_checks.check_health(SimpleNamespace(settings=ClientSettings()))
     found = {one.check: one for one in findings}
     assert {check: one.status for check, one in found.items()} == {
@@ -215,6 +218,22 @@ def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeyp
         "clock": "warning",
     }
     assert "a-4 and 2 more (not in sync: 3)" in found["under-replicated"].message
+
+
+def test_records_that_are_set_aside_fail_as_in_cluster_health(doctor, run, tmp_path):
+    with broker_with_set_aside_records(tmp_path) as bootstrap:
+        assert run("cluster", "health", "-b", bootstrap)[0] == 6
+        code, found = doctor(bootstrap)
+    assert code == 6
+    assert "flowlog log aside export" in found["set-aside"].message
+
+
+def test_the_last_line_counts_the_checks_that_could_not_run(run, flowlog_broker, monkeypatch):
+    def deny(*_, **__):
+        raise ClientError("denied", code="NOT_ALLOWED")
+
+    monkeypatch.setattr(cluster_checks.TransactionAdmin, "find_hanging", deny)
+    assert run("doctor", "-b", flowlog_broker.bootstrap)[1].endswith(", 1 check skipped\n")
 
 
 def test_a_hanging_transaction_comes_with_its_abort(doctor, flowlog_broker, monkeypatch):
@@ -275,6 +294,20 @@ def test_a_step_is_slow_if_it_fills_the_thread_or_its_places(share, places, call
 @pytest.mark.parametrize(("seconds", "status"), [(None, "skipped"), (5, "ok"), (600, "warning")])
 def test_lag_counts_by_its_age(seconds, status):
     assert check_lag([{"topic": "a", "lag": 9, "lag_seconds": seconds}], "shop").status == status
+
+
+def test_a_short_wait_in_one_topic_says_nothing_of_another():
+    inputs = [
+        {"topic": "a", "lag": 1, "lag_seconds": 5},
+        {"topic": "b", "lag": 10**6, "lag_seconds": None},
+    ]
+    assert check_lag(inputs, "shop").status == "skipped"
+
+
+@pytest.mark.parametrize(("share", "status"), [(None, "skipped"), (0.0, "ok")])
+def test_steps_that_were_not_measured_are_not_called_idle(share, status):
+    step = StepActivity("price", {}, 0, busy_share=share)
+    assert check_steps(reading(steps=(step,)), "shop").status == status
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,8 @@ from pathlib import Path
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.embedded import Broker
+from flowlog.broker.storage.log_manager import LogManager
 from flowlog.client.cluster import Cluster
 from flowlog.client.groups import alter_offsets, committed_offsets
 from flowlog.client.offsets import Partition
@@ -49,6 +51,21 @@ def leave_hanging(cluster, topic):
     with closing(RawProducer(cluster.settings.bootstrap, f"gone-{topic}", 1)) as stranger:
         stranger.producer_id, stranger.epoch = 987_654, 3
         assert stranger.write(topic, 0, b"for ever") is ErrorCode.none
+
+
+@contextmanager
+def broker_with_set_aside_records(folder):
+    """A broker that has set aside the one record of clicks-0. Yields its address."""
+    with Broker(data_dir=folder) as broker:
+        cluster = Cluster(ClientSettings(broker.bootstrap))
+        create_topic(cluster, NewTopic("clicks", 1))
+        write(cluster, "clicks", OutgoingRecord(None, b"lost"))
+    logs = LogManager.open([folder])
+    [log] = (one for one in logs.all() if one.topic == "clicks")
+    log.truncate_to(0, logs.keeper(log, is_reported=True))
+    logs.close()
+    with Broker(data_dir=folder) as broker:
+        yield broker.bootstrap
 
 
 def order(customer, cents, note=""):

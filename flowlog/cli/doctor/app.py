@@ -120,7 +120,8 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
         yield Finding("workers", status, "no worker is running", hint, f"flowlog worker {app}")
     ready_count = 0
     for worker in activity.workers:
-        name = f"the worker at {worker.address or worker.host}"
+        place = worker.address or worker.host
+        name = f"the worker at {place}" if place else "a worker"
         if worker.report is None:
             status = "skipped" if worker.status == "unknown" else "warning"
             hint = {
@@ -144,13 +145,13 @@ def check_lag(inputs: Sequence[Row], app: str) -> Finding:
     """How long the oldest unread record has waited."""
     unread = plural(sum(row["lag"] for row in inputs), "record")
     worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
+    status: Status = "skipped" if any(row["lag_seconds"] is None for row in inputs) else "ok"
     if worst is None or not worst["lag_seconds"]:
-        is_known = all(row["lag_seconds"] is not None for row in inputs)
-        return Finding("lag", "ok" if is_known else "skipped", f"{unread} unread")
+        return Finding("lag", status, f"{unread} unread")
     waited = short_duration(worst["lag_seconds"])
     message = f"{unread} unread; the oldest, in {worst['topic']}, has waited {waited}"
     if worst["lag_seconds"] < LAG_S:
-        return Finding("lag", "ok", message)
+        return Finding("lag", status, message)
     hint = "if the lag does not shrink, speed up the busiest step or add workers"
     return Finding("lag", "warning", message, hint, f"flowlog app top {app}")
 
@@ -200,6 +201,9 @@ def check_errors(activity: AppActivity, app: str, *, now_ms: int) -> Iterator[Fi
 
 def check_steps(activity: AppActivity, app: str) -> Finding:
     """Whether one step limits the app."""
+    if all(one.busy_share is None for one in activity.steps):
+        message = "the steps are not measured: that takes two readings of the same worker"
+        return Finding("steps", "skipped", message, "run flowlog doctor again")
     step = next((one for one in activity.steps if one.name == activity.busiest_step), None)
     if step is None:
         return Finding("steps", "ok", "no step is busy")

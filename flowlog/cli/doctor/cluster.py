@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from flowlog.cli.text import plural, short_duration
 from flowlog.cli.txn import MAX_TIMEOUT_S
 from flowlog.client.cluster import Cluster
-from flowlog.client.cluster_admin import ClusterAdmin, Problem, QuorumState
+from flowlog.client.cluster_admin import Broker, ClusterAdmin, Problem
 from flowlog.client.transactions import TransactionAdmin
 from flowlog.clock import SystemClock
 
-from .findings import NAMES_SHOWN, Finding, listed
+from .findings import NAMES_SHOWN, Finding, guarded, listed
 
 SKEW_MS: Final = 5_000
 _REMEDIES: Final = {
@@ -32,7 +33,7 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
     before_ms = clock.now_ms()
     with closing(ClusterAdmin(cluster.settings)) as admin:
         state = admin.describe()
-    after_ms, cluster_ms = clock.now_ms(), _time_of(state.quorum)
+    after_ms, cluster_ms = clock.now_ms(), state.quorum.time_ms if state.quorum else None
     kinds: defaultdict[str, list[Problem]] = defaultdict(list)
     for problem in state.problems(cluster_ms or after_ms):
         kinds[problem.problem].append(problem)
@@ -50,12 +51,17 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
             f"the clocks of this machine and the controller differ by {short_duration(skew_ms / 1000)}",
             "timestamps, windows and lag depend on them: run NTP on both",
         )
+    yield from guarded("set-aside", partial(_set_aside, cluster, state.brokers))
 
 
-def _time_of(quorum: QuorumState | None) -> int | None:
-    """A leader gives the present as the time of its own last fetch."""
-    members = (one for one in quorum.members if one.node_id == quorum.leader) if quorum else ()
-    return next((one.fetched_ms for one in members), None)
+def _set_aside(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]:
+    """Only each broker itself knows what it has set aside."""
+    with closing(ClusterAdmin(cluster.settings)) as admin:
+        found = [one for b in brokers if not b.is_away for one in admin.set_aside_on(b)]
+    if found:
+        message = f"set-aside: {listed([one.subject for one in found])} ({found[0].detail})"
+        hint = "these records are kept, but not served. Export them, then discard their folder"
+        yield Finding("set-aside", "failed", message, hint, "flowlog cluster health")
 
 
 def check_transactions(cluster: Cluster) -> Iterator[Finding]:

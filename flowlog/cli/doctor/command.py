@@ -44,9 +44,11 @@ def command(app: str | None, strict: bool) -> int:
         rows.append(row)
     statuses = Counter(row["status"] for row in rows)
     if is_for_people:
-        print(
-            f"\n{plural(statuses['failed'], 'failure')}, {plural(statuses['warning'], 'warning')}"
+        counts = (
+            f"{plural(statuses['failed'], 'failure')}, {plural(statuses['warning'], 'warning')}"
         )
+        skipped = f", {plural(statuses['skipped'], 'check')} skipped" if statuses["skipped"] else ""
+        print(f"\n{counts}{skipped}")
     else:
         emit(chosen, COLUMNS, rows)
     is_unhealthy = statuses["failed"] or (strict and statuses["warning"])

@@ -69,7 +69,7 @@ class AppActivity(Struct, frozen=True):
     graph: empty if no worker answered.
     topic_rates: records per second read of each topic; empty without an earlier reading.
     busiest_step: the name of the step with the highest `busy_share`; None if all are idle.
-    errors: the last ones of all workers, newest first.
+    errors: the last ones of all workers, and the last one of each step; newest first.
     """
 
     app: str
@@ -103,7 +103,6 @@ def summarize(
     for span in spans.values():
         _add_rates(topic_rates, span[0].topics, span[1].topics, _length_s(span))
     busiest = max(steps, key=_load, default=None)
-    errors = sorted((e for one in reports for e in one.errors), key=lambda e: -e.at_ms)
     return AppActivity(
         app,
         tuple(_with_share(one, spans) for one in workers),
@@ -111,12 +110,21 @@ def summarize(
         steps,
         topic_rates,
         busiest.name if busiest and (busiest.busy_share or 0.0) >= NOTABLE_SHARE else None,
-        tuple(errors[:ERRORS_SHOWN]),
+        _last_errors(reports),
         tuple(
             _connector(name, reports, list(spans.values()))
             for name in dict.fromkeys(one.name for report in reports for one in report.connectors)
         ),
     )
+
+
+def _last_errors(reports: Sequence[WorkerReport]) -> tuple[ErrorReport, ...]:
+    errors = sorted((e for one in reports for e in one.errors), key=lambda e: -e.at_ms)
+    shown = errors[:ERRORS_SHOWN]
+    for error in errors[ERRORS_SHOWN:]:
+        if all(one.step != error.step for one in shown):
+            shown.append(error)
+    return tuple(shown)
 
 
 def _connector(

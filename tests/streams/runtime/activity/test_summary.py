@@ -1,7 +1,7 @@
 """Reports of several workers, added up."""
 
-from flowlog.streams.runtime.activity.report import StepReport, WorkerReport
-from flowlog.streams.runtime.activity.summary import WorkerActivity, summarize
+from flowlog.streams.runtime.activity.report import ErrorReport, StepReport, WorkerReport
+from flowlog.streams.runtime.activity.summary import ERRORS_SHOWN, WorkerActivity, summarize
 
 
 def worker(run_id, uptime_s, **steps):
@@ -61,3 +61,14 @@ def test_of_async_steps_that_are_always_busy_the_one_with_most_calls_is_named():
         [worker("a", 1, quick=(400, 1, 2), slow=(400, 0.97, 16))],
     )
     assert (found.busiest_step, found.steps[1].record_s) == ("slow", 0.04)
+
+
+def test_a_step_that_fails_in_many_workers_does_not_hide_the_error_of_another():
+    def failing(step, *times_ms):
+        errors = tuple(ErrorReport(at_ms, step, "skipped", "ValueError") for at_ms in times_ms)
+        report = WorkerReport(app="app", run_id=step, errors=errors)
+        return WorkerActivity("m", "host", "host:1", "ok", report=report)
+
+    found = summarize("app", [failing("rare", 2, 1), *[failing("always", *range(10, 20))] * 6])
+    assert [one.step for one in found.errors] == ["always"] * ERRORS_SHOWN + ["rare"]
+    assert found.errors[-1].at_ms == 2
