@@ -57,7 +57,8 @@ class Decoder:
             return None
         form, text = self.text(data)
         limit = None if whole else PREVIEW_LENGTH
-        is_cut = not whole and len(data if text is None else text) > PREVIEW_LENGTH
+        length = max(len(text or ""), 0 if form == "text" else len(data))
+        is_cut = not whole and length > PREVIEW_LENGTH
         field: dict[str, Any] = {"format": form, "size_bytes": len(data), "is_cut": is_cut}
         if text is not None:
             field["text"] = text[:limit]
