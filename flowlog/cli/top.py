@@ -278,8 +278,10 @@ def _worker(worker: WorkerActivity) -> dict[str, Any]:
 
 
 def _title(document: Row) -> list[str]:
-    workers, lag = document["workers"], sum(row["lag"] for row in document["inputs"])
-    parts = [f"app {document['app']}", plural(len(workers), "worker"), f"lag {short_count(lag)}"]
+    workers, inputs = document["workers"], document["inputs"]
+    parts = [f"app {document['app']}", plural(len(workers), "worker")]
+    if inputs:
+        parts.append(f"lag {short_count(sum(row['lag'] for row in inputs))}")
     if unread := sum(worker["status"] != "ok" for worker in workers):
         parts[1] += f" ({unread} not read)"
     if busiest := document["busiest_step"]:

@@ -25,7 +25,7 @@ from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.topology.names import name_and_version
 
-from .sample import GroupSample, Sample
+from .sample import UNREADABLE_WHY, GroupSample, Sample
 from .workers import ask_worker
 
 SHARED_S: Final = 1.0
@@ -62,10 +62,13 @@ class Activities:
         return apps
 
     def group_of(self, sample: Sample, app: str) -> GroupSample:
-        """Raises APP_NOT_FOUND."""
+        """Raises APP_NOT_FOUND, or NOT_READY if the group's commits would tell and cannot be read."""
         group = sample.read_groups().get(app)
         if group is None or not group.is_app:
             group = self.apps(sample).get(app)
+        if group is None and app in sample.unreadable_groups:
+            message = f"cannot read the offsets of {app!r}"
+            raise FlowlogError(message, code="NOT_READY", hint=UNREADABLE_WHY)
         if group is None:
             hint = "an app is listed once a worker has committed a record"
             raise FlowlogError(f"no app {app!r}", code="APP_NOT_FOUND", hint=hint)
@@ -84,8 +87,10 @@ class Activities:
             positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
             before = kept[0][1] if kept else None
             access = self._cluster.settings.http
-            known = [*self._workers, *other_addresses(self._cluster, app, members, positions)]
-            activity = activity_of(app, members, positions, before, known, access=access)
+            others = other_addresses(self._cluster, app, members, positions)
+            activity = activity_of(
+                app, members, positions, before, others, access=access, candidates=self._workers
+            )
             self._readings[app] = [*kept, (time.monotonic(), activity)]
             return activity
 
@@ -93,5 +98,7 @@ class Activities:
 def _without_steps(app: str, groups: Mapping[str, GroupSample]) -> GroupSample:
     """An app with only connectors has no group of its own. Its lag is that of its sinks."""
     own = [one for name, one in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")]
-    lags = {part: lag for one in own for part, lag in one.lags.items() if one.commits}
+    sinks = [one for one in own if one.summary.group_id.endswith("-sink")]
+    is_known = all(one.lag().lag is not None for one in sinks)
+    lags = {part: lag for one in sinks for part, lag in one.lags.items() if is_known}
     return GroupSample(replace(own[0].summary, group_id=app), {}, lags, None)

@@ -24,6 +24,7 @@ from .catalog import Catalog
 
 APP_COMMIT: Final = '{"flowlog":'
 DENIED_PAUSE_S: Final = 3600.0
+UNREADABLE_WHY: Final = "the coordinator is changing, or this login may not describe the group"
 
 
 class Lag(NamedTuple):
@@ -46,12 +47,17 @@ class Lag(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class GroupSample:
-    """`commits` is None if they cannot be read. `rate`: offsets committed per second."""
+    """`commits` is None if they cannot be read.
+
+    rate: offsets committed per second.
+    partial_topics: those with a partition that `lags` lacks, such as an offline one.
+    """
 
     summary: GroupSummary
     commits: Commits | None
     lags: Mapping[Partition, Unread]
     rate: float | None
+    partial_topics: frozenset[str] = frozenset()
 
     @property
     def is_app(self) -> bool:
@@ -62,9 +68,11 @@ class GroupSample:
         return self.summary.state not in ("empty", "dead")
 
     def lag(self, topic: str | None = None) -> Lag:
-        """In one topic, or in all."""
+        """In one topic, or in all. Unknown before the first commit, or if a partition's is."""
         unread = [one for part, one in self.lags.items() if topic in (None, part.topic)]
-        return Lag() if self.commits is None or (self.commits and not unread) else Lag.of(unread)
+        lag = Lag.of(unread)
+        is_partial = any(topic in (None, name) for name in self.partial_topics)
+        return Lag(deleted_unread=lag.deleted_unread) if is_partial or not unread else lag
 
 
 @dataclass(slots=True)
@@ -73,6 +81,7 @@ class Sample:
 
     has_quorum: whether the cluster describes its quorum to this client.
     quorum_due_s: after a denial, when to ask again. Each one is a line in the audit log.
+    unreachable: the brokers that accept no connection. Only a controller can fence them.
     rates: by topic, in offsets per second. Transaction markers have offsets too.
     """
 
@@ -81,6 +90,7 @@ class Sample:
     state: ClusterState
     has_quorum: bool = False
     quorum_due_s: float = 0.0
+    unreachable: Collection[int] = ()
     ends: Mapping[Partition, int] = field(default_factory=dict)
     ends_s: float = 0.0
     rates: Mapping[str, float] = field(default_factory=dict)
@@ -88,8 +98,18 @@ class Sample:
     groups_error: FlowlogError | None = None
     problems: list[Problem] = field(default_factory=list)
 
+    @property
+    def cluster_ms(self) -> int:
+        """The time by which to judge the voters: this machine's clock may differ from theirs."""
+        return (self.state.quorum.time_ms if self.state.quorum else None) or self.at_ms
+
+    @property
+    def unreadable_groups(self) -> list[str]:
+        """Those whose commits cannot be read. Their topics are not known, nor whether they are apps."""
+        return [name for name, group in self.groups.items() if group.commits is None]
+
     def read_groups(self) -> Mapping[str, GroupSample]:
-        """`groups`, or the error that kept them from being listed: an empty list would be wrong."""
+        """`groups`, or the error that kept them from being read: an empty list would be wrong."""
         if self.groups_error is not None:
             raise self.groups_error.with_traceback(None)
         return self.groups
@@ -100,14 +120,14 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
     partitions = tuple(catalog.partitions())
     state = ClusterState(catalog.cluster_id, None, catalog.brokers, partitions, ())
     sample = Sample(SystemClock().now_ms(), catalog, state)
-    unreachable = _unreachable(sample)
+    unreachable = sample.unreachable = _unreachable(sample)
     sample.quorum_due_s = before.quorum_due_s if before else 0.0
     if time.monotonic() >= sample.quorum_due_s:
         with _part(sample, "brokers"):
             _read_quorum(cluster, sample)
     sample.problems += [
         problem
-        for problem in sample.state.problems(SystemClock().now_ms())
+        for problem in sample.state.problems(sample.cluster_ms)
         if sample.has_quorum or problem.problem != "no-controller"
     ]
     summaries: Collection[GroupSummary] = ()
@@ -118,7 +138,7 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
             raise ClientError(message, code=NO_COORDINATOR)
         summaries = list_groups(cluster)
         commits = commits_of_groups(cluster, [one.group_id for one in summaries])
-    sample.groups_error = errors[0] if errors and not summaries else None
+    sample.groups_error = errors[0] if errors else None
     silent = {None, *unreachable}
     led = [Partition(one.topic, one.partition) for one in partitions if one.leader not in silent]
     lags: Mapping[str, Mapping[Partition, Unread]] = {}
@@ -133,7 +153,13 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
         name = summary.group_id
         old = before.groups[name].commits if before and name in before.groups else None
         rate = _read_rate(old, commits.get(name), span_s)
-        groups[name] = GroupSample(summary, commits.get(name), lags.get(name, {}), rate)
+        own = lags.get(name, {})
+        partial = frozenset(
+            topic
+            for topic in {part.topic for part in commits.get(name, ())}
+            if any(Partition(topic, p.partition) not in own for p in catalog.topics.get(topic, ()))
+        )
+        groups[name] = GroupSample(summary, commits.get(name), own, rate, partial)
     sample.groups = groups
     return sample
 
@@ -166,6 +192,9 @@ def _read_quorum(cluster: Cluster, sample: Sample) -> None:
     try:
         with closing(ClusterAdmin(cluster.settings)) as admin:
             sample.state, sample.has_quorum = admin.describe(sample.state.partitions), True
+            for broker in sample.state.brokers:
+                if not broker.is_away and broker.node_id not in sample.unreachable:
+                    sample.problems += admin.set_aside_on(broker)
     except FlowlogError as error:
         if isinstance(error, ClientError) and is_transient(error):
             raise

@@ -156,5 +156,6 @@ def _numbers(sample: Sample) -> dict[Key, float | None]:
     if sample.rates:
         own = (rate for topic, rate in sample.rates.items() if not is_internal(topic))
         numbers["written", ""] = sum(own)
+    if sample.rates and not (sample.groups_error or sample.unreadable_groups):
         numbers["all_read", ""] = sum(group.rate or 0.0 for group in sample.groups.values())
     return numbers

@@ -1,6 +1,7 @@
 """`flowlog app top`, `/v1/activity` and `/metrics` of real workers."""
 
 import json
+import socket
 import subprocess
 import sys
 import threading
@@ -15,10 +16,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import flowlog as fl
 from flowlog.cli import state
-from flowlog.cli.top import count_notes
+from flowlog.cli.top import _title, count_notes
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.ports import free_port, free_range
+from flowlog.streams.runtime.activity import reading
 from flowlog.streams.runtime.activity.reading import find_apps, read_app, read_worker
 from flowlog.streams.runtime.activity.report import WorkerReport
 from flowlog.streams.runtime.activity.summary import AppActivity, WorkerActivity
@@ -163,6 +165,23 @@ def test_each_of_several_processes_is_found_and_scraped(flowlog_broker, tmp_path
             process.terminate()
     for samples in scrapes:
         assert (samples["shop_open",], samples["flowlog_stream_tasks", name, "running"]) == (1, 1)
+
+
+@pytest.mark.parametrize("status", ["no_http", "unreachable"])
+def test_a_worker_with_only_connectors_is_listed_though_it_cannot_be_read(
+    flowlog_broker, monkeypatch, status
+):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = "" if status == "no_http" else f"127.0.0.1:{closed.getsockname()[1]}"
+        monkeypatch.setattr(reading, "connector_workers", lambda *_: {"pipes": {address}})
+        [worker] = read_app(cluster_of(flowlog_broker), "pipes").workers
+    assert (worker.address, worker.status) == (address, status)
+
+
+def test_an_app_without_known_inputs_has_no_lag_of_zero():
+    document = {"app": "shop", "workers": [], "inputs": [], "busiest_step": None}
+    assert _title(document) == ["app shop", "0 workers"]
 
 
 def test_an_unknown_app_is_an_error(run, flowlog_broker):

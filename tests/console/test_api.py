@@ -168,8 +168,8 @@ def test_records_that_were_deleted_unread_are_a_problem(api, cluster):
     delete_records(cluster, {Partition(topic, 0): 10})
     shown = api.get_when(lambda one: one["deleted_unread"] == 9, "group", name=group)
     assert (shown["lag"], shown["partitions"][0]["deleted_unread"]) == (0, 9)
-    problems = [one["text"] for one in api.get("home")["problems"]]
-    assert f"The group {group} has missed 9 records" in problems
+    text = f"The group {group} has missed 9 records"
+    api.get_when(lambda home: text in [one["text"] for one in home["problems"]], "home")
 
 
 def test_a_group_has_its_lag_and_a_history_of_it(api, cluster, thirty):

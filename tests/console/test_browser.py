@@ -2,12 +2,12 @@
 
 import json
 import re
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from urllib.parse import quote
 from uuid import uuid4
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Error, expect
 
 from flowlog.client.groups import committed_offsets
 from flowlog.client.offsets import Partition, last_stable_offsets
@@ -283,6 +283,52 @@ def test_a_copy_and_a_download_keep_every_byte(tab, cluster, topic):
     lines = [json.loads(line) for line in download.value.path().read_bytes().splitlines()]
     expected = "/w==", value, [{"name": "a=b", "value": None}]
     assert [(one["key_base64"], one["value"], one["headers"]) for one in lines] == [expected] * 2
+
+
+def test_a_timestamp_in_nanoseconds_is_shown_and_downloaded_exactly(tab, cluster):
+    name, time_ns = f"t.{uuid4().hex}", 1_700_000_000_123_456_789
+    create_topic(cluster, NewTopic(name, 1, -1, {"message.timestamp.after.max.ms": str(2**63 - 1)}))
+    tab.open(f"topics/{name}?from=live")
+    tab.shows("Following")
+    write(cluster, name, OutgoingRecord(None, b"x", timestamp_ms=time_ns))
+    tab.shows(str(time_ns))
+    tab.open(f"topics/{name}")
+    tab.shows("1 record", str(time_ns))
+    with tab.page.expect_download() as download:
+        tab.press("Download as JSON lines")
+    assert json.loads(download.value.path().read_bytes())["timestamp_ms"] == time_ns
+
+
+def answer_with(tab, path, change):
+    """Let the page see other fields in the answers of a route."""
+
+    def handle(route):
+        with suppress(Error):  # The page has stopped waiting, or is closed.
+            route.fulfill(json=route.fetch().json() | change(route.request.url))
+
+    tab.page.route(re.compile(rf"/api/v1/{path}(\?|$)"), handle)
+
+
+def test_a_partition_that_a_search_left_out_stays_named_when_it_is_back(tab, cluster, topic):
+    write(cluster, topic, *[OutgoingRecord(None, b"x")] * 60)
+    answer_with(tab, "records", lambda url: {} if "cursor" in url else {"offline": [7]})
+    tab.open(f"topics/{topic}")
+    tab.press("Load more")
+    tab.shows("60 records")
+    assert "left out: 7" in tab.page.locator("main").inner_text()
+
+
+def test_what_is_not_known_is_not_shown_as_nothing(tab):
+    unknown = {"knows_lags": False, "knows_rates": False, "group_count": None}
+    answer_with(tab, "home", lambda _: {"apps": [], "lags": [], "topics": [], **unknown})
+    answer_with(tab, "topic", lambda _: {"groups": None, "groups_problem": "no answer"})
+    answer_with(tab, "letters", lambda _: {"knows_topics": False})
+    tab.open("")
+    tab.shows("The apps are not known", "some groups is not known", "The rates are not known")
+    tab.open("topics/orders?tab=groups")
+    tab.shows("No answer")
+    tab.open("apps/shop?tab=letters")
+    tab.shows("other dead-letter topics")
 
 
 def test_a_tail_that_was_paused_goes_on_without_a_gap(tab, cluster, topic):

@@ -30,7 +30,7 @@ def test_a_dead_broker_is_named_and_its_partitions_are_left_out_with_a_word(flow
         wanted = {"Broker 3 is down", "1 partition has no leader"}
         home = api.get_when(lambda home: wanted <= {p["text"] for p in home["problems"]}, "home")
         assert (home["health"], home["broker_count"]) == ("error", 2)
-        assert [one["is_away"] for one in api.get("brokers")["brokers"]] == [False, False, True]
+        assert [one["state"] for one in api.get("brokers")["brokers"]] == ["up", "up", "down"]
         assert api.get("replicas")["partitions"][0]["leader"] is None
         assert api.get("records", topic="single")["offline"] == [lost]
         assert api.get("topics/sizes", name="single")["topics"][0]["records"] is None

@@ -117,7 +117,8 @@ def test_the_tools_show_an_app_of_connectors_alone_that_runs_in_two_processes(tm
         def is_shown():
             shown = page("/api/v1/app?name=shop").json()
             states = [one["state"] for one in shown.get("activity", {}).get("connectors", ())]
-            return states == ["running", "retrying"] and sum(shown["sink_lags"].values()) >= 37
+            lags = shown.get("sink_lags", {}).values()
+            return states == ["running", "retrying"] and sum(lag or 0 for lag in lags) >= 37
 
         wait_until(is_shown, what="retrying in the console", deadline_s=120)
         assert 'flowlog_stream_connector_retries_total{app="shop",connector="numbers-lines"}' in (

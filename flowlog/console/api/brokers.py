@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from flowlog.client.cluster_admin import Broker, QuorumState
 from flowlog.client.configs import ResourceKind, describe_settings
@@ -28,10 +28,16 @@ def list_brokers(context: Context) -> dict[str, Any]:
         "partition_count": len(state.partitions),
         "offline": sum(one.leader is None for one in state.partitions),
         "under_replicated": sum(len(one.in_sync) < len(one.replicas) for one in state.partitions),
-        "moving": len(state.moves),
+        "moving": len(state.moves) if state.quorum else None,
         "has_quorum": sample.has_quorum,
-        "quorum": state.quorum and _quorum(state.quorum, sample.at_ms),
+        "quorum": state.quorum and _quorum(state.quorum, sample.cluster_ms),
     }
+
+
+def state_of(sample: Sample, broker: Broker | None) -> Literal["up", "unreachable", "down"]:
+    if broker is None or broker.is_away:
+        return "down"
+    return "unreachable" if broker.node_id in sample.unreachable else "up"
 
 
 def _broker_rows(sample: Sample) -> list[dict[str, Any]]:
@@ -48,7 +54,7 @@ def _broker_rows(sample: Sample) -> list[dict[str, Any]]:
             "id": node,
             "address": broker and str(broker.address),
             "rack": broker and broker.rack,
-            "is_away": broker is None or broker.is_away,
+            "state": state_of(sample, broker),
             "is_controller": state.quorum is not None and state.quorum.leader == node,
             "leaders": leaders[node],
             "replicas": replicas[node],

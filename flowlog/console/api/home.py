@@ -8,12 +8,14 @@ from typing import Any, Final, Literal, NamedTuple
 
 from flowlog.client.cluster_admin import Problem
 from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.streams.runtime.readiness import STUCK
 from flowlog.text_values import plural
 
 from ..catalog import is_internal
 from ..context import Context
-from ..sample import GroupSample, Sample
+from ..sample import UNREADABLE_WHY, GroupSample, Sample
 from .apps import app_row, read_all
+from .brokers import state_of
 from .groups import group_row
 
 ROWS: Final = 5
@@ -48,19 +50,22 @@ def home(context: Context) -> dict[str, Any]:
         findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
     findings.sort(key=lambda one: one.severity != "error")
     behind = [one for one in sample.groups.values() if one.lag().lag or one.lag().deleted_unread]
-    behind.sort(key=lambda group: (group.lag().lag_seconds or 0.0, group.lag().lag), reverse=True)
+    behind.sort(key=lambda one: (one.lag().lag_seconds or 0.0, one.lag().lag or 0), reverse=True)
     busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
     busy.sort(key=lambda topic: -sample.rates[topic])
     return {
         "health": findings[0].severity if findings else "ok",
         "verdict": _verdict(sample, findings),
         "problems": [one._asdict() for one in findings[:50]],
-        "broker_count": sum(not broker.is_away for broker in sample.state.brokers),
+        "broker_count": sum(state_of(sample, one) == "up" for one in sample.state.brokers),
         "topic_count": sum(not is_internal(name) for name in sample.catalog.topics),
         "partition_count": len(sample.state.partitions),
         "group_count": None if sample.groups_error else len(sample.groups),
         "apps": [app_row(context, *pair) for pair in zip(asked, activities, strict=True)][:ROWS],
         "is_measuring": not sample.rates and bool(sample.ends),
+        "knows_rates": bool(sample.ends) or not sample.state.partitions,
+        "knows_lags": not sample.groups_error
+        and all(one.lag().lag is not None for one in sample.groups.values()),
         "lags": [group_row(context, group) for group in behind[:ROWS]],
         "topics": [
             {"name": t, "rate": sample.rates[t], "trend": context.sampler.trend(("written", t))}
@@ -99,6 +104,9 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
         elif one.problem == "unreachable":
             text = f"{one.subject.capitalize()} cannot be reached"
             yield Finding("error", text, one.detail, "brokers")
+        elif one.problem == "set-aside":
+            text = f"Records of {one.subject} are set aside"
+            yield Finding("error", text, one.detail, "brokers")
         elif one.problem == "broker-away":
             yield Finding("error", f"{one.subject.capitalize()} is down", one.detail, "brokers")
         else:
@@ -116,6 +124,9 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
 
 def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Finding]:
     """A plain group without members is no problem: many are left over, or run now and then."""
+    if not sample.groups_error and (unreadable := sample.unreadable_groups):
+        text = f"The offsets of {plural(len(unreadable), 'group')} cannot be read"
+        yield Finding("warning", text, f"{unreadable[0]}: {UNREADABLE_WHY}", "groups")
     for name, group in sample.groups.items():
         records, seconds, _, deleted = group.lag()
         noun, page = ("The app", "apps") if name in apps else ("The group", "groups")
@@ -139,6 +150,13 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
         if worker.status == "unreachable":
             text = f"A worker of {app} cannot be reached"
             yield Finding("warning", text, worker.problem, "apps", app)
+        elif worker.report and worker.report.unready_reason == STUCK:
+            detail = f"A call does not return. The log of {worker.address} has its line."
+            yield Finding("error", f"A worker of {app} is stuck", detail, "apps", app)
+    for one in activity.connectors:
+        if one.state in ("retrying", "failed"):
+            text = f"The {one.kind} {one.name} of {app} is {one.state}"
+            yield Finding("error", text, one.error, "apps", app)
     for error in activity.errors[:1]:
         if now_ms - error.at_ms < RECENT_MS:
             text = f"The step {error.step} of {app} has failed in the last 10 minutes"

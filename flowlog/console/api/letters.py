@@ -10,6 +10,7 @@ from msgspec import Meta
 from flowlog.client.offsets import Partition, offset_ranges
 from flowlog.errors import FlowlogError
 from flowlog.streams.dead_letters import Letter, select
+from flowlog.streams.runtime.activity.report import Graph
 from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.admin.letters import AppLetters
 from flowlog.streams.topology.names import dlq_topic
@@ -29,7 +30,8 @@ def list_letters(
     context: Context, app: Name, settled: bool = False, offset: Count = 0, limit: Limit = 50
 ) -> dict[str, Any]:
     """Newest first. `settled`: also those that were replayed or dropped."""
-    letters = _letters_of(context, app).read()[::-1]
+    graph = _graph_of(context, app)
+    letters = _letters_of(context, app, graph).read()[::-1]
     wanted = [letter for letter in letters if settled or not letter.is_settled]
     shown, page = paged(wanted, offset, limit)
     rows = [
@@ -46,6 +48,7 @@ def list_letters(
     ]
     return {
         "letters": rows,
+        "knows_topics": bool(graph.topics),
         "hidden": len(letters) - len(wanted),
         "open_by_step": Counter(
             letter.step for letter in letters if not letter.is_settled
@@ -85,10 +88,13 @@ def drop(context: Context, app: Name, ids: Ids) -> Change:
     return Change(summary, command, apply, [_plan_row(letter) for letter in letters])
 
 
-def _letters_of(context: Context, app: str) -> AppLetters:
+def _graph_of(context: Context, app: str) -> Graph:
+    return context.activities.read(context.activities.group_of(context.sampler.latest(), app)).graph
+
+
+def _letters_of(context: Context, app: str, graph: Graph) -> AppLetters:
     """Only a running worker can name a dead-letter topic other than `<app>-dlq`."""
-    group = context.activities.group_of(context.sampler.latest(), app)
-    graph, known = context.activities.read(group).graph, context.catalog.recent().topics
+    known = context.catalog.recent().topics
     named = {dlq_topic(app), *(one.name for one in graph.topics if one.role == "dead_letters")}
     store = AppLetters(context.cluster, app, None, named & known.keys())
     parts = [Partition(t, one.partition) for t in store.topics for one in known.get(t, ())]
@@ -104,7 +110,7 @@ def _letters_of(context: Context, app: str) -> AppLetters:
 
 
 def _chosen(context: Context, app: str, ids: tuple[str, ...]) -> tuple[AppLetters, list[Letter]]:
-    store = _letters_of(context, app)
+    store = _letters_of(context, app, _graph_of(context, app))
     letters = select(store.read(), ids)
     if done := next((letter for letter in letters if letter.is_settled), None):
         raise FlowlogError(f"{done.id} is already {done.state}", code="PLAN_OUTDATED")

@@ -22,6 +22,7 @@ from flowlog.text_values import plural
 from ..catalog import is_internal
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged
+from ..sample import Sample
 
 
 def list_topics(
@@ -95,7 +96,10 @@ def _partition_sizes(context: Context, parts: Collection[Partition]) -> dict[Par
 
 
 def show_topic(context: Context, name: Name) -> dict[str, Any]:
-    """`groups` is None until the first sample. `letters_of`: the app whose dead letters it has."""
+    """`groups` is None while they are not known, and `groups_problem` says why some are missing.
+
+    `letters_of`: the app whose dead letters it has.
+    """
     detail, sample = admin.describe_topic(context.cluster, name), context.sampler.peek()
     led = [Partition(name, one.number) for one in detail.partitions if one.range]
     stable, size_bytes = last_stable_offsets(context.cluster, led), _partition_sizes(context, led)
@@ -125,10 +129,18 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
         "topic_id": detail.topic_id,
         "rate": sample and sample.rates.get(name),
         "partitions": partitions,
-        "groups": groups,
+        "groups": None if sample and sample.groups_error else groups,
+        "groups_problem": sample and _groups_problem(sample),
         "letters_of": max(owners, key=name_and_version, default=None),
         "history": context.sampler.chart(written=("written", name)),
     }
+
+
+def _groups_problem(sample: Sample) -> str | None:
+    if sample.groups_error:
+        return str(sample.groups_error)
+    count = len(sample.unreadable_groups)
+    return f"the offsets of {plural(count, 'group')} cannot be read" if count else None
 
 
 def settings(context: Context, name: Name) -> dict[str, Any]:

@@ -121,7 +121,6 @@ export function Meter({ share, tone }) {
   </span>`;
 }
 
-/** How long the oldest unread record of a group or partition has waited. */
 /** A lag in records, with those that were deleted unread. */
 export function Unread({ of }) {
   const title = "Records that were deleted before they were read";
@@ -131,6 +130,7 @@ export function Unread({ of }) {
   }${format.count(of.lag)}`;
 }
 
+/** How long the oldest unread record of a group or partition has waited. */
 export function Waited({ of }) {
   if (of.lag && of.lag_seconds == null) {
     return html`<span class="muted" title="This broker does not tell when a record was appended.">unknown</span>`;

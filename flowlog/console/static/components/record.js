@@ -119,8 +119,10 @@ export async function download(topic, records) {
   for (const listed of records) {
     const record = listed.is_cut ? await get("record", placeOf(listed)) : listed;
     const headers = record.headers.map(({ name, value }) => ({ name, ...entry("value", value) }));
-    const fields = { ...placeOf(record), timestamp_ms: record.timestamp_ms, ...entry("key", record.key) };
-    lines.push(`${JSON.stringify({ ...fields, ...entry("value", record.value), headers })}\n`);
+    // A number may be a string of digits; see parseExactly.
+    const numbers = ["partition", "offset", "timestamp_ms"].map((name) => `"${name}":${record[name]}`);
+    const content = JSON.stringify({ ...entry("key", record.key), ...entry("value", record.value), headers });
+    lines.push(`{"topic":${JSON.stringify(record.topic)},${numbers.join(",")},${content.slice(1)}\n`);
   }
   const address = URL.createObjectURL(new Blob(lines, { type: "application/jsonl" }));
   Object.assign(document.createElement("a"), { href: address, download: `${topic}.jsonl` }).click();

@@ -1,5 +1,6 @@
 // Requests to /api/v1. Paths are relative, so the console also works below a proxy's prefix.
 
+import { parseExactly } from "./json.js";
 import { queryString } from "./router.js";
 import { useEffect, useRef, useState } from "./ui.js";
 
@@ -15,7 +16,7 @@ export class ApiError extends Error {
 
 const url = (path, parameters) => `api/v1/${path}${queryString(parameters)}`;
 
-async function request(address, options, parse = JSON.parse) {
+async function request(address, options, parse = parseExactly) {
   let response, text;
   try {
     response = await fetch(address, options);

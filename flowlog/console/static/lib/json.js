@@ -33,6 +33,12 @@ export function parseRoughly(text) {
   }
 }
 
+/** Like JSON.parse, but an integer that JavaScript would round becomes a string of its digits. */
+export function parseExactly(text) {
+  const quoted = (token) => (/^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token);
+  return JSON.parse(/\d{16}/.test(text) ? text.replace(TOKEN, quoted) : text);
+}
+
 /** Pairs of kind and text, with white space for one line or for several. */
 export function layOut(text, { indented }) {
   const tokens = tokensOf(text);
@@ -68,5 +74,5 @@ export function parseRows(text) {
     }
     parts.push(JSON.stringify(tokens.slice(start, index).join("")));
   }
-  return JSON.parse(parts.join(""));
+  return parseExactly(parts.join(""));
 }

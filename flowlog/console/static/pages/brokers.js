@@ -27,7 +27,7 @@ function stateOf({ leader, replicas, in_sync, is_moving }) {
   return in_sync.length < replicas.length ? "under-replicated" : "in sync";
 }
 
-const brokerBadges = (broker) => html`<${State} of=${broker.is_away ? "down" : "up"} />
+const brokerBadges = (broker) => html`<${State} of=${broker.state} />
   ${broker.is_controller && html`<${Badge} tone="info">controller<//>`}`;
 
 const BROKER_COLUMNS = [
@@ -132,7 +132,7 @@ function Quorum({ cluster: { quorum, has_quorum } }) {
 export function BrokersPage({ query }) {
   const loaded = useApi("brokers");
   function show(cluster) {
-    const up = cluster.brokers.filter((broker) => !broker.is_away).length;
+    const up = cluster.brokers.filter((broker) => broker.state === "up").length;
     const overview = () =>
       html`<${Card}><${Table} columns=${BROKER_COLUMNS} rows=${cluster.brokers} /><//><${Quorum} cluster=${cluster} />`;
     return html`<${Stats} items=${[

@@ -57,6 +57,14 @@ const UNKNOWN_HEALTH = { health: "error", verdict: "The cluster's health is not 
 function Overview({ home }) {
   const [tone, icon] = HEALTH[home.health];
   const { times, written, read } = home.history;
+  const unknown = (title) => html`<${Empty} icon="triangle-alert" title=${title} />`;
+  const noApps = home.group_count == null ? unknown("The apps are not known") : html`<${NoApps} />`;
+  const noLags = home.knows_lags
+    ? html`<${Empty} icon="circle-check" title="No group is behind" />`
+    : unknown("The lag of some groups is not known");
+  const noRates = home.knows_rates
+    ? html`<${Empty} icon="layers" title=${home.is_measuring ? "Measuring…" : "Nothing is being written"} />`
+    : unknown("The rates are not known");
   return html`<section class="card health">
       <div class="verdict ${tone}"><span class="halo"><${Icon} name=${icon} /></span><h2>${home.verdict}</h2></div>
       ${
@@ -80,15 +88,13 @@ function Overview({ home }) {
           { label: "Read by groups", values: read },
         ]} />
     <//>
-    <${Card} title="Apps"><${Table} columns=${APP_COLUMNS} rows=${home.apps} empty=${html`<${NoApps} />`} /><//>
+    <${Card} title="Apps"><${Table} columns=${APP_COLUMNS} rows=${home.apps} empty=${noApps} /><//>
     <div class="columns">
       <${Card} title="Largest lags">
-        <${Table} columns=${LAG_COLUMNS} rows=${home.lags}
-          empty=${html`<${Empty} icon="circle-check" title="No group is behind" />`} />
+        <${Table} columns=${LAG_COLUMNS} rows=${home.lags} empty=${noLags} />
       <//>
       <${Card} title="Busiest topics">
-        <${Table} columns=${TOPIC_COLUMNS} rows=${home.topics}
-          empty=${html`<${Empty} icon="layers" title=${home.is_measuring ? "Measuring…" : "Nothing is being written"} />`} />
+        <${Table} columns=${TOPIC_COLUMNS} rows=${home.topics} empty=${noRates} />
       <//>
     </div>`;
 }

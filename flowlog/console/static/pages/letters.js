@@ -75,6 +75,11 @@ export function Letters({ app, query, onChange }) {
         onChange=${(settled) => setQuery({ settled, offset: null })} />
       <${Button} icon="refresh-cw" label="Refresh" onClick=${reload} />
     </div>
+    ${
+      letters.data?.knows_topics === false &&
+      html`<${Notice} tone="warn">No worker answers, so only the default topic is read.
+        ${" "}If the app has other dead-letter topics, their letters are missing here.<//>`
+    }
     <${Loaded} from=${letters}>
       ${(
         page,

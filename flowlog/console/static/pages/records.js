@@ -7,6 +7,7 @@ import { Search, Table } from "../components/table.js";
 import { Preview } from "../components/values.js";
 import { get, useFeed } from "../lib/api.js";
 import * as format from "../lib/format.js";
+import { parseExactly } from "../lib/json.js";
 import { setQuery } from "../lib/router.js";
 import { html, useEffect, useRef, useState } from "../lib/ui.js";
 
@@ -63,7 +64,8 @@ function Found({ filter, start, turn }) {
     try {
       const page = await get("records", { ...filter, start, cursor: before.next });
       const records = [...before.records, ...page.records];
-      if (mine === latest.current) setState({ ...page, records, scanned: before.scanned + page.scanned });
+      const offline = before.offline ?? page.offline; // A cursor has only the partitions of the first page.
+      if (mine === latest.current) setState({ ...page, records, offline, scanned: before.scanned + page.scanned });
     } catch (error) {
       if (mine === latest.current) setState({ ...before, isBusy: false, error });
     }
@@ -97,7 +99,7 @@ function Tail({ filter }) {
   const [{ records, skipped, offline }, setState] = useState({ records: [], skipped: 0 });
   const feed = useFeed("records/tail", filter, isOn, {
     records(text) {
-      const news = JSON.parse(text);
+      const news = parseExactly(text);
       setState((old) => ({
         ...news,
         records: [...news.records, ...old.records].slice(0, TAIL_ROWS),

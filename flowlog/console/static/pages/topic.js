@@ -5,7 +5,7 @@ import { Chart } from "../components/chart.js";
 import { ChangeDialog, Opens } from "../components/dialogs.js";
 import { ProduceDialog, RecordDetail } from "../components/record.js";
 import { Settings } from "../components/settings.js";
-import { Empty, Loaded, Loading } from "../components/states.js";
+import { Empty, Loaded, Loading, Notice } from "../components/states.js";
 import { Table } from "../components/table.js";
 import { useApi } from "../lib/api.js";
 import * as format from "../lib/format.js";
@@ -55,10 +55,12 @@ function Partitions({ topic: { history, partitions } }) {
     <${Card}><${Table} columns=${PARTITION_COLUMNS} rows=${partitions} /><//>`;
 }
 
-function Readers({ groups }) {
+function Readers({ topic: { groups, groups_problem: problem } }) {
   const empty = html`<${Empty} icon="users" title="No group has committed an offset here" />`;
+  const notice = problem && html`<${Notice} tone="warn">${format.sentence(problem)}<//>`;
+  if (!groups?.length && problem) return notice;
   if (!groups) return html`<${Loading} />`;
-  return html`<${Card}><${Table} columns=${GROUP_COLUMNS} rows=${groups} empty=${empty} /><//>`;
+  return html`${notice}<${Card}><${Table} columns=${GROUP_COLUMNS} rows=${groups} empty=${empty} /><//>`;
 }
 
 function TopicSettings({ name, query }) {
@@ -102,7 +104,7 @@ export function TopicPage({ names: [name], query }) {
         show: () => html`<${Letters} app=${topic.letters_of} query=${query} />`,
       },
       { id: "partitions", title: "Partitions", show: () => html`<${Partitions} topic=${topic} />` },
-      { id: "groups", title: "Groups", show: () => html`<${Readers} groups=${topic.groups} />` },
+      { id: "groups", title: "Groups", show: () => html`<${Readers} topic=${topic} />` },
       {
         id: "settings",
         title: "Settings",

@@ -5,7 +5,7 @@ A worker's address is in the metadata of its commits.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http.client import HTTPException
@@ -32,6 +32,7 @@ TIMEOUT_S: Final = 2.0
 THREADS: Final = 16
 REPORT_BYTES_MAX: Final = 16 << 20
 _OWN_COMMIT: Final = '{"flowlog":'
+_NO_HTTP: Final = "it runs without an HTTP port"
 
 
 def read_apps(cluster: Cluster, before: Iterable[AppActivity] = ()) -> list[AppActivity]:
@@ -98,23 +99,37 @@ def activity_of(
     members: Iterable[GroupMember],
     positions: Collection[TaskPosition],
     before: AppActivity | None = None,
-    addresses: Iterable[str] = (),
+    others: Collection[str] = (),
     *,
     access: HttpSettings,
+    candidates: Iterable[str] = (),
 ) -> AppActivity:
-    """Like `read_app`, given the group's members and commits. `addresses`: more workers to ask."""
-    addresses = sorted({*addresses, *(one.owner for one in positions)} - {""})
+    """Like `read_app`, given the group's members and commits.
+
+    Args:
+        others: see `other_addresses`.
+        candidates: more addresses to ask, which may be those of other apps.
+    """
+    addresses = sorted({*others, *candidates, *(one.owner for one in positions)} - {""})
     with ThreadPoolExecutor(THREADS, "flowlog-activity") as pool:
         answers = dict(
             zip(addresses, pool.map(partial(read_worker, access, app), addresses), strict=True)
         )
     workers = [_worker(member, positions, answers) for member in members]
-    workers += [  # An app without steps has no group.
-        WorkerActivity("", "", address, "ok", report=answer)
-        for address, answer in answers.items()
-        if isinstance(answer, WorkerReport) and answer.connectors and not workers
-    ]
-    return summarize(app, workers, before)
+    return summarize(app, workers or list(_outside_group(others, answers)), before)
+
+
+def _outside_group(
+    others: Collection[str], answers: Mapping[str, WorkerReport | str]
+) -> Iterator[WorkerActivity]:
+    """The workers of an app without steps, which has no group. Those without a port count as one."""
+    for address, answer in answers.items():
+        if isinstance(answer, WorkerReport) and answer.connectors:
+            yield WorkerActivity("", "", address, "ok", report=answer)
+        elif isinstance(answer, str) and address in others:
+            yield WorkerActivity("", "", address, "unreachable", answer)
+    if "" in others:
+        yield WorkerActivity("", "", "", "no_http", _NO_HTTP)
 
 
 def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | str:
@@ -151,7 +166,7 @@ def _worker(
         why = "has committed nothing yet" if member.partitions else "has no tasks"
         return found("", "unknown", f"it {why}, so its address is not known")
     if not address_of_commits:
-        return found("", "no_http", "it runs without an HTTP port")
+        return found("", "no_http", _NO_HTTP)
     answer = answers[address_of_commits]
     problem = answer if isinstance(answer, str) else f"another worker has {address_of_commits}"
     return found(address_of_commits, "unreachable", problem)
