@@ -72,6 +72,8 @@ class Tls:
         self._contents = self._read()
         self._context, self._certificates = self._build(*self._contents)
         self._problem = ""
+        self._valid_from: datetime | None = None
+        """When the files are tried again, if their certificate is not valid yet."""
         self._next_check_s = self._next_warning_s = 0.0
 
     def current(self) -> ssl.SSLContext:
@@ -100,9 +102,10 @@ class Tls:
         """Files that cannot be used are logged once, and leave the context as it is."""
         try:
             contents = self._read()
-            if contents == self._contents:
+            is_due = self._valid_from is not None and self._valid_from <= datetime.now(UTC)
+            if contents == self._contents and not is_due:
                 return
-            self._contents = contents
+            self._contents, self._valid_from = contents, None
             context, certificates = self._build(*contents)
             self._check_dates(certificates)
         except ConfigError as error:
@@ -116,9 +119,18 @@ class Tls:
         logger.info("tls: reloaded %s", ", ".join(map(str, stores)))
 
     def _check_dates(self, certificates: Sequence[Validity]) -> None:
-        """An expired certificate must not replace the one in use."""
-        if self._settings.key_store and certificates[0].end < datetime.now(UTC):
-            raise ConfigError(f"the certificate in {self._settings.key_store} has expired")
+        """Only a certificate that is valid now may replace the one in use."""
+        if not (store := self._settings.key_store):
+            return
+        (_, start, end), now = certificates[0], datetime.now(UTC)
+        if end < now:
+            raise ConfigError(f"the certificate in {store} has expired")
+        if now < start:
+            self._valid_from = start
+            raise ConfigError(
+                f"the certificate in {store} is not valid before {start:%Y-%m-%d %H:%M:%S} UTC,"
+                " and is used from then on"
+            )
 
     def _maybe_warn_of_expiry(self, now_s: float) -> None:
         if now_s < self._next_warning_s:

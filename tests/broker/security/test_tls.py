@@ -7,7 +7,9 @@ import socket
 import ssl
 import threading
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import Mock
 
 import anyio
 import certifi
@@ -234,6 +236,21 @@ def test_a_bad_new_file_leaves_the_old_certificate_in_use(
     assert caplog.text.count("the previous certificates stay in use") == 1
     path.write_text(authority.issue("node"))
     assert server.current() is not first
+
+
+def test_a_new_certificate_is_used_only_once_it_is_valid(tmp_path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(tls, "CHECK_S", 0)
+    authority, path = Authority.create(), tmp_path / "node.pem"
+    path.write_text(authority.issue("node"))
+    server = Tls(TlsSettings(key_store=Store(path)), is_server=True)
+    first = server.current()
+    monkeypatch.setattr("flowlog.security.authority.CLOCK_SKEW", timedelta(days=-1))
+    path.write_text(authority.issue("node"))
+    assert server.current() is server.current() is first
+    assert caplog.text.count("is not valid before") == 1
+    later = datetime.now(UTC) + timedelta(days=2)
+    monkeypatch.setattr(tls, "datetime", Mock(wraps=datetime, now=lambda _: later))
+    assert server.current() is server.current() is not first
 
 
 @pytest.mark.parametrize(("days", "said"), [(90, ""), (0.01, "expires at"), (-1, "expired at")])
