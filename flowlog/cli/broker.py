@@ -182,6 +182,7 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
     "--property",
     "properties",
     multiple=True,
+    type=options.property_text,
     metavar="KEY=VALUE",
     help="A setting, by its Kafka name.",
 )

@@ -512,12 +512,10 @@ def _raise_min_isr(chosen: Options, admin: ClusterAdmin, state: ClusterState, co
 
 
 @command.command("set")
-@click.argument("setting", metavar="KEY=VALUE")
+@click.argument("setting", type=options.property_text, metavar="KEY=VALUE")
 def set_command(setting: str) -> None:
     """Change a setting for all brokers, such as min.insync.replicas=2."""
-    name, has_value, value = setting.partition("=")
-    if not has_value:
-        raise click.UsageError(f"{setting!r} is not KEY=VALUE")
+    name, _, value = setting.partition("=")
     chosen = options.current()
     with _admin(chosen) as admin:
         admin.set_for_all_brokers(name, value)

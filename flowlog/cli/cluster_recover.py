@@ -70,6 +70,7 @@ LOSSES: Final = {
     "--property",
     "properties",
     multiple=True,
+    type=options.property_text,
     metavar="KEY=VALUE",
     help="A broker setting for internal topics that the metadata lacks.",
 )

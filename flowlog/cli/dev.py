@@ -126,6 +126,7 @@ class Watcher:
     "--property",
     "properties",
     multiple=True,
+    type=options.property_text,
     metavar="KEY=VALUE",
     help="A broker setting, by its Kafka name.",
 )

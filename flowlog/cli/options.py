@@ -180,6 +180,14 @@ class Seconds(click.FloatRange):
         return super().convert(seconds, param, ctx)
 
 
+def property_text(text: str) -> str:
+    """The click type of `KEY=VALUE`. It fails before another message can quote a stray secret."""
+    from flowlog.client.settings import parse_property
+
+    parse_property(text)
+    return text
+
+
 def split_secrets(properties: Iterable[str]) -> tuple[dict[str, str], dict[str, str]]:
     """Read `KEY=VALUE` texts; return those that may be shown, and the secrets."""
     from flowlog.client.settings import parse_property
@@ -275,6 +283,7 @@ def connection_options() -> list[click.Parameter]:
             "properties",
             "-X",
             "--property",
+            type=property_text,
             metavar="KEY=VALUE",
             multiple=True,
             help="A librdkafka property, such as security.protocol=ssl.",

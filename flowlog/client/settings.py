@@ -40,6 +40,7 @@ librdkafka_log.addFilter(Sparingly("FAIL "))  # Each client says so for each try
 _ADDRESS: Final = re.compile(
     r"(?:\w+://)?(?:\[(?P<ip6>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:/,]+))(?::(?P<port>\d+))?"
 )
+_KEY_END: Final = re.compile(r"[\s:=]")
 _QUANTITIES: Final = (".ms", ".bytes", ".kbytes")
 _LEADING_NUMBER: Final = re.compile(r"[+-]?[0-9]+")
 _WITH_UNIT: Final = re.compile(r"([0-9.]+)\s*[A-Za-z]+")
@@ -65,6 +66,11 @@ def parse_bootstrap(text: str) -> tuple[Address, ...]:
     Raises:
         ConfigError: an address that cannot be read, or none at all.
     """
+    if "@" in text:  # It is not shown: a password may be before it.
+        raise ConfigError(
+            "a bootstrap address has an @, so it is not HOST:PORT",
+            hint="a login goes in sasl.username and sasl.password.file",
+        )
     addresses = tuple(_parse_address(part.strip()) for part in text.split(",") if part.strip())
     if not addresses:
         raise ConfigError("no bootstrap address given", hint="as in -b 127.0.0.1:9092")
@@ -85,12 +91,15 @@ def parse_property(text: str) -> tuple[str, str]:
     """Read `key=value`.
 
     Raises:
-        ConfigError: there is no `=`, or nothing before it.
+        ConfigError: no `=` follows the key. What follows is not shown: it may be a secret.
     """
-    key, separator, value = text.partition("=")
-    if not separator or not key.strip():
-        raise ConfigError(f"{text!r} is not KEY=VALUE", hint="as in -X retention.ms=60000")
-    return key.strip(), value.strip()
+    text = text.strip()
+    key = _KEY_END.split(text, maxsplit=1)[0]
+    rest = text.removeprefix(key).lstrip()
+    if not key or not rest.startswith("="):
+        shown = f"{key}{rest and '...'}"
+        raise ConfigError(f"{shown!r} is not KEY=VALUE", hint="as in retention.ms=60000")
+    return key, rest[1:].strip()
 
 
 @dataclass(frozen=True, slots=True)

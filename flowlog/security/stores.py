@@ -32,6 +32,11 @@ class Store:
         self, *paths: str | Path, text: str = "", password: str = "", setting: str = ""
     ) -> None:
         """`setting` names where the path came from, for errors."""
+        if any(BEGIN.decode() in str(path) for path in paths):  # Other errors would quote the key.
+            raise ConfigError(
+                f"{setting or 'a TLS setting'} has PEM text in place of a file's path",
+                hint="put the text in a file, and give its path",
+            )
         self._paths = tuple(dict.fromkeys(Path(path).expanduser() for path in paths if path))
         self._text = text
         self._password = password

@@ -56,6 +56,7 @@ def producer_props(function: Callable[..., Any]) -> Callable[..., Any]:
         "--command-property",
         "props",
         multiple=True,
+        type=options.property_text,
         metavar="KEY=VALUE",
         help="Alias of -X, as in Kafka's tools.",
     )(function)
