@@ -58,12 +58,13 @@ def run_broker(properties: Mapping[str, str], *, http: HttpPort | None = None) -
     """Serve until SIGTERM or SIGINT; return the exit code.
 
     Prints one line beginning with `ready` on standard error once it serves.
+    The caller has logged the notes of `translate`.
 
     Raises:
         ConfigError: a setting is unknown or does not fit.
         FlowlogError: the address or the data folder cannot be used.
     """
-    config = BrokerConfig.from_properties(properties)
+    config = BrokerConfig.from_properties(properties, quiet=True)
     keep_large_buffers()
     raise_limit()
     options = {"use_uvloop": _has_uvloop()}

@@ -213,7 +213,7 @@ def test_a_broker_starts_from_the_shipped_file(tmp_path: Path) -> None:
     file = tmp_path / "server.properties"
     file.write_text(SERVER.replace(":9092", ":0").replace(":9093", ":0"))
     command = [sys.executable, "-m", "flowlog", "broker", "--config", str(file)]
-    command += ["--data-dir", str(tmp_path / "data")]
+    command += ["--data-dir", str(tmp_path / "data"), "-X", "super.users=User:admin"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         log = ""
         try:
@@ -225,5 +225,5 @@ def test_a_broker_starts_from_the_shipped_file(tmp_path: Path) -> None:
             process.send_signal(signal.SIGTERM)
             process.communicate()
     assert "ready: broker 1 on 127.0.0.1:" in log
-    assert "is not opened" in log
+    assert log.count("is not opened") == log.count("super.users has no effect") == 1
     assert process.returncode == 0

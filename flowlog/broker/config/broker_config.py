@@ -29,13 +29,14 @@ class BrokerConfig:
     properties: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     @classmethod
-    def from_properties(cls, properties: Mapping[str, str]) -> BrokerConfig:
-        """Check every key and value, and log what `translate` changed or left out.
+    def from_properties(cls, properties: Mapping[str, str], *, quiet: bool = False) -> BrokerConfig:
+        """Check every key and value. Unless `quiet`, log what `translate` changed or left out.
 
         Raises:
             ConfigError: an unknown key (with a suggestion), or an invalid or unsupported value.
         """
-        config = cls(translate(properties).logged())
+        translation = translate(properties)
+        config = cls(translation.settings if quiet else translation.logged())
         config.voters  # noqa: B018 - an address that cannot be read must fail here
         folders = [folder.absolute() for folder in config.data_dirs]
         if not folders or len(set(folders)) < len(folders):
