@@ -37,6 +37,7 @@ from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Client, ClientListener, RequestContext, Services
 from flowlog.broker.handlers.common.listener_apis import HANDSHAKE, is_served_on
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
+from flowlog.broker.handlers.incremental_alter_configs import is_only_for_loggers
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.small_produces import SMALL_BYTES_MAX, ProduceGroup, SmallProduces, Spawn
 from flowlog.broker.storage.stored_records import StoredRecords
@@ -596,6 +597,8 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.abort()  # Clients retry, here or on another broker.
             return True
         if api.key not in FORWARDED or services.cluster.quorum.is_active:
+            return False
+        if is_only_for_loggers(frame):
             return False
         self._busy = True
         self._in_progress_bytes = len(frame)

@@ -58,7 +58,7 @@ OTHERS: Final = """
 
 - A fetch gets the batch that exceeds its [quota](operating/quotas.md#differences-from-apache-kafka); the next one is throttled.
 - Subscriptions to clients' metrics are kept and shown; clients are not asked for metrics.
-- Levels of loggers are those of Python's loggers, named by module.
+- Levels of loggers are those of Python's loggers, named by module. In a cluster, change them in a request without other settings, as Java's admin client does.
 """
 
 BESIDES: Final = """

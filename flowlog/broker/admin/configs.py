@@ -186,7 +186,8 @@ class ConfigAdmin:
     def _check_own_logger(self, name: str) -> None:
         if name != str(self._node_id):
             raise invalid_request(
-                f"this is broker {self._node_id}; ask broker {name!r} for its own loggers"
+                f"this is broker {self._node_id}; ask broker {name!r} for its own loggers,"
+                " in a request without other settings"
             )
 
     def _check_alterable(self, resource_type: int, name: str) -> None:

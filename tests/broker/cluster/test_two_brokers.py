@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -39,6 +40,7 @@ from tests.broker.raw_client import API_VERSIONS, RawClient
 pytestmark = pytest.mark.anyio
 
 PRODUCE, FETCH, METADATA, DELETE_RECORDS, BROKER_HEARTBEAT = 0, 1, 3, 21, 63
+INCREMENTAL_ALTER_CONFIGS = 44
 BATCH = build_batch([Record(b"k", b"v" * 1000, (), 1)])
 
 
@@ -50,6 +52,7 @@ class Pair:
     second: Services
     client: RawClient
     second_node: Node
+    second_address: str
 
     async def create(self, name: str, *replicas: tuple[int, ...]) -> None:
         await self.first.topics.ensure(NewTopic(name, assignments=tuple(enumerate(replicas))))
@@ -115,7 +118,8 @@ async def pair(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Pair]:
             }
             servers.append(await stack.enter_async_context(BrokerServer(BrokerConfig(settings))))
         async with await RawClient.connect(servers[0].bootstrap) as client:
-            yield Pair(servers[0]._services, servers[1]._services, client, servers[1]._node)
+            first, second = servers
+            yield Pair(first._services, second._services, client, second._node, second.bootstrap)
 
 
 @pytest.fixture
@@ -451,3 +455,29 @@ async def test_allowing_unclean_elections_brings_an_offline_partition_back(pair:
         ConfigRecord(ResourceType.TOPIC, "t", "unclean.leader.election.enable", "true")
     )
     await until(lambda: pair.first.controller.image.topics["t"].partitions[0].leader == 1)
+
+
+@pytest.mark.parametrize("version", [0, 1])
+async def test_a_broker_changes_its_own_loggers_and_forwards_other_settings(
+    pair: Pair, version: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    m, name = messages.incremental_alter_configs.request, f"levels-{version}"
+    caplog.set_level(logging.INFO, f"flowlog.{name}")
+    await pair.create(name, (1,))
+
+    def row(kind: ResourceType, resource: str, key: str, value: str) -> Any:
+        change = m.AlterableConfig(name=key, config_operation=0, value=value)
+        return m.AlterConfigsResource(resource_type=kind, resource_name=resource, configs=(change,))
+
+    async def alter(*rows: Any) -> list[str | None]:
+        request = m.IncrementalAlterConfigsRequest(resources=rows, validate_only=False)
+        async with await RawClient.connect(pair.second_address) as client:
+            response = await client.call(INCREMENTAL_ALTER_CONFIGS, version, request)
+        return [one.error_message if one.error_code else None for one in response.responses]
+
+    level = row(ResourceType.BROKER_LOGGER, "2", f"flowlog.{name}", "ERROR")
+    assert await alter(level) == [None]
+    assert logging.getLogger(f"flowlog.{name}").level == logging.ERROR
+    refusal, outcome = await alter(level, row(ResourceType.TOPIC, name, "retention.ms", "7"))
+    assert "without other settings" in str(refusal)
+    assert (outcome, pair.first.configs.topic_values(name)["retention.ms"]) == (None, 7)
