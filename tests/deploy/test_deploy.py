@@ -133,6 +133,12 @@ def test_the_systemd_units_are_valid_and_their_commands_run_an_app(deployment, t
     deployment.stop(nodes[0])
 
 
+def test_each_apps_worker_has_a_user_of_its_own():
+    """Without `User=`, systemd names a dynamic user after the template, for all its instances."""
+    text = (DEPLOY / "systemd/flowlog-worker@.service").read_text()
+    assert "%i" in dict(re.findall(r"^(\w+)=(.*)$", text, re.M)).get("User", "")
+
+
 class Pod:
     """One pod of a StatefulSet, which sees only the files that its volumes name."""
 
