@@ -1,4 +1,4 @@
-# In the checkout: docker build -f deploy/Dockerfile -t flowlog .
+# In the checkout: docker build -f deploy/Dockerfile -t flowlog:local .
 # The full image has the C compiler for the native codec.
 FROM python:3.13 AS build
 
