@@ -140,10 +140,9 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     if "by_name" in inspect.signature(validate).parameters:  # since pydantic 2.11
         validate = partial(validate, by_name=True)
         validate_python = partial(validate_python, by_name=True)
+    # Only the schema sees through type aliases.
     if Decimal in types_in(value_type) or "'type': 'decimal'" in repr(adapter.core_schema):
-        validate = with_exact_decimals(
-            validate, validate_python
-        )  # The schema sees through aliases.
+        validate = with_exact_decimals(validate, validate_python)
 
     def decode(data: bytes) -> Any:
         return validate(data.removeprefix(codecs.BOM_UTF8))
