@@ -92,7 +92,8 @@ class CatchUp:
             topics = {written for part in ends for written in writes[part.topic]}
         self._until(self._backfill)  # The tasks behind a repartition topic end theirs later.
         changelogs = [self._topology.changelog_of(node) for _, node in self._topology.tables()]
-        ends = self._view.end_offsets(self._partitions(changelogs))
+        events = [one.events for one in self._topology.aggregate_topics()]  # for `history`
+        ends = self._view.end_offsets(self._partitions([*changelogs, *events]))
         self._until(lambda: self._open_transaction(ends))
         self._until(self._unwritten_table)
         for sink in self._sinks:

@@ -1,4 +1,7 @@
-"""Finds the topics that a function passes to `ctx.send`, by reading its source. Only for display."""
+"""Finds the topics that a function writes with `ctx.send` and `ctx.execute`, by reading its source.
+
+`flowlog topology` shows them, and `app.caught_up` follows them.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +37,14 @@ def _sent_by(function: Any, context: str, callers: Collection[Any]) -> Iterator[
     for use in sorted(uses, key=lambda use: (use.lineno, use.col_offset)):
         parent = parents[use]
         call = parents[parent] if isinstance(parent, ast.Attribute | ast.keyword) else parent
-        if isinstance(parent, ast.Attribute) and parent.attr != "send":
+        if isinstance(parent, ast.Attribute) and parent.attr not in ("send", "execute"):
             continue
         if not isinstance(call, ast.Call):
             yield None
         elif call.func is parent:
-            named = (one.value for one in call.keywords if one.arg == "topic")
-            for topic in body.values(next(named, call.args[0] if call.args else call)):
+            named = (one.value for one in call.keywords if one.arg in ("topic", "aggregate"))
+            for target in body.values(next(named, call.args[0] if call.args else call)):
+                topic = inspect.getattr_static(target, "commands", target)  # of an aggregate
                 name = topic.name if isinstance(topic, Topic) else topic
                 yield name if isinstance(name, str) else None
         else:

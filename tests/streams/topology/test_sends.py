@@ -12,6 +12,7 @@ _app = fl.App("shop")
 big, small = _app.topic("big", value=int), _app.topic("small", value=int)
 BY_SIZE = {"big": big, "small": small}
 topics = SimpleNamespace(big=big)
+sums = _app.aggregate("sums", state=int)
 
 
 def by_name(n: int, ctx: fl.Ctx):
@@ -62,6 +63,11 @@ def passed_on(n: int, ctx: fl.Ctx):
     send(big, n)
 
 
+def executes(n: int, ctx: fl.Ctx):
+    ctx.execute(sums, "a", n)
+    ctx.execute(key="a", command=n, aggregate=sums if n else n)
+
+
 def only_reads(socket, ctx: fl.Ctx):
     if ctx.topic == "big":
         socket.send("small")
@@ -80,6 +86,7 @@ def only_reads(socket, ctx: fl.Ctx):
         (computed, ["big", None]),
         (shadowed, [None]),
         (passed_on, [None]),
+        (executes, ["shop-sums-commands", "shop-sums-commands", None]),
         (only_reads, []),
     ],
 )
