@@ -42,6 +42,8 @@ class PlacementCheck:
         self._checks: dict[str, CopartitionCheck] = {}
         self._spellings = KeySpellings(topology)
         for sub_topology in topology.sub_topologies:
+            if any(node.replays for node in sub_topology.stores):
+                continue  # An aggregate moves each command to its key, and checks its events.
             sources = [one for one in sub_topology.sources if leads_to_state(one.node)]
             external = [one.topic.name for one in sources if not one.is_repartition]
             own = [one.topic.name for one in sources if one.is_repartition]

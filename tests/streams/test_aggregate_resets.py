@@ -1,0 +1,58 @@
+"""An aggregate that has lost its offsets and state decides nothing twice."""
+
+from dataclasses import dataclass
+
+import pytest
+
+import flowlog as fl
+
+
+@dataclass
+class Add:
+    amount: int
+
+
+@dataclass
+class Added:
+    amount: int
+
+
+@pytest.fixture
+def app():
+    return fl.App("app")
+
+
+@pytest.fixture
+def sums(app):
+    sums = app.aggregate("sums", state=int, remember="1h")
+
+    @sums.command
+    def add(total: int, command: Add) -> Added:
+        if total + command.amount < 0:
+            raise fl.Reject("negative")
+        return Added(command.amount)
+
+    @sums.event
+    def added(total: int, event: Added) -> int:
+        return total + event.amount
+
+    return sums
+
+
+def reset(t):
+    t.crash()
+    worker = t._worker
+    worker.cluster.group("app").offsets.clear()
+    for topic in worker.topology.internal_topics:
+        worker.cluster.create_topic(topic.name, len(worker.logs(topic.name)))
+    t.restart(wipe_state=True)
+
+
+def test_commands_of_another_partitioner_do_not_stop_the_app(app, sums, caplog):
+    with app.test(partitions=4) as t:
+        for key in "abcdefgh":
+            t.execute(sums, key, Add(1))
+        for key in "abcdefgh":
+            t.send(sums.commands, Add(1), key=key, partition=0)
+        assert [t.state(sums, key) for key in "abcdefgh"] == [2] * 8
+    assert "partitioner" not in caplog.text
