@@ -56,3 +56,22 @@ def test_commands_of_another_partitioner_do_not_stop_the_app(app, sums, caplog):
             t.send(sums.commands, Add(1), key=key, partition=0)
         assert [t.state(sums, key) for key in "abcdefgh"] == [2] * 8
     assert "partitioner" not in caplog.text
+
+
+@pytest.mark.parametrize("are_copies_kept", [True, False])
+def test_a_forwarded_command_is_decided_once(app, sums, are_copies_kept):
+    with app.test(partitions=2) as t:
+        t.execute(sums, "a", Add(1))
+        [first] = t.read(sums.commands)
+        own, other = first.partition, 1 - first.partition
+        for amount in 2, 4, -100:
+            t.send(sums.commands, Add(amount), key="a", partition=other)
+        t.execute(sums, "a", Add(100))
+        for _ in range(2):
+            if not are_copies_kept:
+                log = t._worker.logs(sums.commands.name)[own]
+                log.start_offset = log.end_offset
+            reset(t)
+            assert t.state(sums, "a") == 107
+        t.send(sums.commands, Add(8), key="a", partition=other)
+        assert t.state(sums, "a") == 115

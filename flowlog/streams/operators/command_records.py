@@ -7,6 +7,9 @@ All have the aggregate's key. Numbers in headers are decimal text.
 | commands | tagged JSON | optional: `ID`, `EXPECTED_VERSION`, `REPLY` |
 | events | tagged JSON | `VERSION`, `COMMAND_OFFSET`, and `ID` if the command had one |
 | outcomes | `Verdict` as JSON | `COMMAND_OFFSET`, the command's `ID` and `REPLY`, each `EVENT`, `STATE` |
+
+A command in another partition than its key's is copied there, with `COPY_OF`. The events and the
+outcome of the copy have that value as `SENT_TO`.
 """
 
 from __future__ import annotations
@@ -23,6 +26,9 @@ REPLY: Final = "flowlog.reply"
 """Any token. Its presence says that a caller waits for the outcome that carries the same."""
 VERSION: Final = "flowlog.version"
 COMMAND_OFFSET: Final = "flowlog.command-offset"
+COPY_OF: Final = "flowlog.copy-of"
+"""The partition, offset and time of a command that was forwarded, with spaces between them."""
+SENT_TO: Final = "flowlog.sent-to"
 EVENT: Final = "flowlog.event"
 STATE: Final = "flowlog.state"
 REPLAYED: Final = "flowlog.replayed"

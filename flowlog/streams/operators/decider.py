@@ -9,12 +9,14 @@ A state is stored as a `Snapshot`:
     format, uint8 | version, uint64 | last command's offset, int64 | oldest id's time, int64 | JSON
 
 The side store is a `StateMaps`. For each remembered id it has `_BY_ID` + id, with the outcome, and
-`_BY_TIME` + time + id, which orders them for expiry.
+`_BY_TIME` + time + id, which orders them for expiry. `_FORWARDED` + partition has the place of
+the last command from there: after a reset that partition's task forwards them all again.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -46,6 +48,8 @@ _HEAD: Final = struct.Struct(">BQqq")
 _NEVER: Final = 2**63 - 1
 _BY_ID: Final = b"i"
 _BY_TIME: Final = b"t"
+_FORWARDED: Final = b"f"
+_PLACE: Final = re.compile(rb"(\d{1,10}) (\d{1,19}) (-?\d{1,19})")
 _DECIDED: Final = "accepted", "rejected", "conflict"
 """Outcomes that a command with the same id gets again. After the others it may be tried anew."""
 _UNHEARD: Final = "%s: a command for %r that nobody waits for is %s: %s"
@@ -201,15 +205,18 @@ class Decider(KeyedStates):
     ) -> Iterator[tuple[Any, EventMessage]]:
         key, send, topics = entry.key, self._outlet.send, self._model.topics
         if entry.value is UNSET and not self._outlet.is_own_key(key):  # another partitioner
-            send(topics.commands, key, raw, time_ms, message.headers(), message)
+            place = b"%d %d %d" % (message.partition(), message.offset(), time_ms)
+            tags = [*(message.headers() or ()), (records.COPY_OF, place)]
+            send(topics.commands, key, raw, time_ms, tags, message)
             return
-        before = self._snapshot(entry)
+        before, copy_of = self._snapshot(entry), headers.get(records.COPY_OF)
+        self._ids.begin(key, time_ms)
         # The time tells a topic that was created anew, whose offsets begin again.
-        if message.offset() <= before.command_offset and time_ms <= entry.timestamp_ms:
+        is_decided = message.offset() <= before.command_offset and time_ms <= entry.timestamp_ms
+        if is_decided or self._is_known_copy(copy_of):
             log.info(_SKIPS, self._model.name, extra=RARELY)
             return
         command_id, events = headers.get(records.ID), list[Any]()
-        self._ids.begin(key, time_ms)
         if command_id and (first := self._ids.get(_BY_ID + command_id)) is not UNSET:
             outcome = _decode_outcome(first)
             outcome = outcome._replace(verdict=replace(outcome.verdict, repeated=True))
@@ -220,14 +227,29 @@ class Decider(KeyedStates):
             if outcome.state is not None:
                 after = after._replace(version=outcome.verdict.version, state=outcome.state)
         self._keep(entry, after._replace(command_offset=message.offset()), time_ms)
+        self._note_copy(copy_of)
 
         origin = [(records.COMMAND_OFFSET, b"%d" % message.offset())]
         origin += [(records.ID, command_id)] if command_id else []
+        origin += [(records.SENT_TO, copy_of)] if copy_of else []
         for at, event in enumerate(events):
             tags = [(records.VERSION, b"%d" % (before.version + 1 + at)), *origin]
             send(topics.events, key, outcome.events[at], time_ms, tags, message)
             yield event, EventMessage(message, outcome.events[at], tags)
         self._answer(key, outcome, origin, headers.get(records.REPLY), message)
+
+    def _is_known_copy(self, place: bytes | None) -> bool:
+        """Whether the command that was sent to this place is decided; see `records.COPY_OF`."""
+        found = place and _PLACE.fullmatch(place)
+        if not found or (last := self._ids.get(_FORWARDED + found[1])) is UNSET:
+            return False
+        _, last_offset, last_ms = map(int, last.split())
+        return int(found[2]) <= last_offset and int(found[3]) <= last_ms
+
+    def _note_copy(self, place: bytes | None) -> None:
+        if place and (found := _PLACE.fullmatch(place)) and not self._is_known_copy(place):
+            self._ids.put(_FORWARDED + found[1], place)
+            self._ids.apply(self._ids.changes())
 
     def _decide(
         self, before: Snapshot, raw: bytes, headers: Mapping[str, Any]
@@ -275,7 +297,7 @@ class Decider(KeyedStates):
         elif verdict.status in ("rejected", "conflict", "invalid"):
             name = self._model.name
             log.warning(_UNHEARD, name, key, verdict.status, verdict.reason, extra=RARELY)
-        if len(tags) > 1:  # A caller waits, or the outcome is remembered.
+        if any(name in (records.ID, records.REPLY) for name, _ in tags):  # Someone may ask for it.
             tags += ((records.EVENT, event) for event in outcome.events)
             size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
             if outcome.state is not None and size_bytes <= records.RECORD_BYTES_MAX:
@@ -323,6 +345,8 @@ class Decider(KeyedStates):
             int(given), offset, before.oldest_id_ms, self._applied(before.state, [raw])
         )
         self._keep(entry, after, time_ms)
+        self._ids.begin(entry.key, time_ms)
+        self._note_copy(headers.get(records.SENT_TO))
         tags = [*message.headers(), (records.REPLAYED, b"")]
         yield self._model.events.decode(raw), EventMessage(message, raw, tags)
 
@@ -333,6 +357,7 @@ class Decider(KeyedStates):
         offset = int(headers[records.COMMAND_OFFSET])
         after = before._replace(command_offset=max(before.command_offset, offset))
         self._ids.begin(entry.key, time_ms)
+        self._note_copy(headers.get(records.SENT_TO))
         if command_id and self._ids.get(_BY_ID + command_id) is UNSET:
             verdict = records.decode_verdict(raw)
             events = [value for name, value in message.headers() if name == records.EVENT]
