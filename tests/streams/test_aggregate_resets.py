@@ -75,3 +75,27 @@ def test_a_forwarded_command_is_decided_once(app, sums, are_copies_kept):
             assert t.state(sums, "a") == 107
         t.send(sums.commands, Add(8), key="a", partition=other)
         assert t.state(sums, "a") == 115
+
+
+def test_an_id_that_was_used_again_after_its_time_is_remembered(app, sums):
+    with app.test() as t:
+        t.execute(sums, "a", Add(1), id="x")
+        t.advance("2h")
+        t.execute(sums, "a", Add(1))
+        second = t.execute(sums, "a", Add(5), id="x")
+        reset(t)
+        t.execute(sums, "a", Add(1))
+        assert t.execute(sums, "a", Add(5), id="x") == fl.Outcome(second.events, 3, 7, True)
+
+
+def test_the_same_rejection_under_an_expired_id_is_remembered(app, sums):
+    with app.test() as t:
+        for _ in range(2):
+            t.advance("2h")
+            t.send(sums.commands, Add(-1), key="a")
+            with pytest.raises(fl.Reject):
+                t.execute(sums, "a", Add(-1), id="x")
+        reset(t)
+        t.execute(sums, "a", Add(5))
+        with pytest.raises(fl.Reject):
+            t.execute(sums, "a", Add(-1), id="x")

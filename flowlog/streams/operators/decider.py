@@ -310,22 +310,27 @@ class Decider(KeyedStates):
         self, snapshot: Snapshot, command_id: bytes | None, outcome: _Outcome, now_ms: int
     ) -> Snapshot:
         """Keep the outcome under its id, and forget the key's ids that have expired."""
-        ids, oldest_ms = self._ids, snapshot.oldest_id_ms
-        if oldest_ms < (expired_ms := now_ms - self._model.remember_ms):
-            oldest_ms = _NEVER
-            for name in ids.keys(_BY_TIME, None):
-                if (at_ms := int.from_bytes(name[1:9])) >= expired_ms:
-                    oldest_ms = at_ms
-                    break
-                ids.put(name, UNSET)
-                ids.put(_BY_ID + name[9:], UNSET)
-        if command_id and outcome.verdict.status in _DECIDED:
-            size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
-            if size_bytes > records.RECORD_BYTES_MAX:
-                outcome = outcome._replace(state=None)
-            ids.put(_BY_ID + command_id, _encode_outcome(outcome))
-            ids.put(_BY_TIME + now_ms.to_bytes(8) + command_id, b"")
-            oldest_ms = min(oldest_ms, now_ms)
+        ids = self._ids
+        if snapshot.oldest_id_ms < now_ms - self._model.remember_ms:
+            snapshot = self._forget_expired(snapshot, now_ms)
+        if not command_id or outcome.verdict.status not in _DECIDED:
+            return snapshot
+        size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
+        if size_bytes > records.RECORD_BYTES_MAX:
+            outcome = outcome._replace(state=None)
+        ids.put(_BY_ID + command_id, _encode_outcome(outcome))
+        ids.put(_BY_TIME + now_ms.to_bytes(8) + command_id, b"")
+        ids.apply(ids.changes())
+        return snapshot._replace(oldest_id_ms=min(snapshot.oldest_id_ms, now_ms))
+
+    def _forget_expired(self, snapshot: Snapshot, now_ms: int) -> Snapshot:
+        ids, oldest_ms = self._ids, _NEVER
+        for name in ids.keys(_BY_TIME, None):
+            if (at_ms := int.from_bytes(name[1:9])) >= now_ms - self._model.remember_ms:
+                oldest_ms = at_ms
+                break
+            ids.put(name, UNSET)
+            ids.put(_BY_ID + name[9:], UNSET)
         ids.apply(ids.changes())
         return snapshot._replace(oldest_id_ms=oldest_ms)
 
@@ -358,6 +363,8 @@ class Decider(KeyedStates):
         after = before._replace(command_offset=max(before.command_offset, offset))
         self._ids.begin(entry.key, time_ms)
         self._note_copy(headers.get(records.SENT_TO))
+        if command_id and after.oldest_id_ms < time_ms - self._model.remember_ms:
+            after = self._forget_expired(after, time_ms)  # The id may have been used before.
         if command_id and self._ids.get(_BY_ID + command_id) is UNSET:
             verdict = records.decode_verdict(raw)
             events = [value for name, value in message.headers() if name == records.EVENT]

@@ -113,6 +113,7 @@ class StateMaps(Operator):
         """Keep the changes of a call that succeeded."""
         for key, value, is_new in changes:
             self._unwritten.setdefault(self._prefix, {})[key] = value
+            self._read.pop(key, None)
             if value is None:
                 self._writes.delete(self._prefix + key, self._timestamp_ms)
             else:
