@@ -47,7 +47,8 @@ EVENTS_CONFIG: Final = {
 }
 TIMEOUT: Final = "30s"
 ENTRIES_AT_A_TIME: Final = 100
-KEPT_MIN_MS: Final = 7 * 86_400_000
+DAY_MS: Final = 86_400_000
+KEPT_MIN_MS: Final = 7 * DAY_MS
 """Commands and outcomes are kept at least this long, for workers that are down."""
 
 
@@ -110,8 +111,15 @@ class Aggregate(Generic[K, S]):
     def _add_topics(self, partitions: int | None) -> Topic[K, Any]:
         """Returns the topic of commands."""
         app, node, model = self._app, self._node, self._node.model
-        kept = {"retention.ms": str(max(KEPT_MIN_MS, model.remember_ms))}
-        configs = {**kept, "message.timestamp.type": "LogAppendTime"}, EVENTS_CONFIG, kept
+        kept_ms = max(KEPT_MIN_MS, model.remember_ms)
+        commands = {
+            "retention.ms": str(kept_ms),
+            "segment.ms": str(DAY_MS),
+            "message.timestamp.type": "LogAppendTime",
+        }
+        # A command stays until its whole segment has expired. Without its outcome, a reset would
+        # decide a rejected one again.
+        configs = commands, EVENTS_CONFIG, {"retention.ms": str(kept_ms + 2 * DAY_MS)}
         serdes = model.commands.serde(), model.events.serde(), BYTES
         for name, config, serde in zip(model.topics, configs, serdes, strict=True):
             options: Any = {"key_serde": node.key_serde, "partitions": partitions, "config": config}

@@ -99,3 +99,10 @@ def test_the_same_rejection_under_an_expired_id_is_remembered(app, sums):
         t.execute(sums, "a", Add(5))
         with pytest.raises(fl.Reject):
             t.execute(sums, "a", Add(-1), id="x")
+
+
+def test_an_outcome_is_kept_until_its_command_is_gone(app, sums):
+    """Only the outcome says that a command was rejected. Retention removes whole segments."""
+    commands, outcomes = sums.commands.config, app.topics["app-sums-outcomes"].config
+    segment_ms = int(commands.get("segment.ms", 7 * 86_400_000))
+    assert int(outcomes["retention.ms"]) > int(commands["retention.ms"]) + segment_ms
