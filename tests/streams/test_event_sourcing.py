@@ -145,6 +145,11 @@ def test_any_client_can_send_commands_and_bad_ones_stop_nothing(t, value, status
     assert t.execute(accounts, "a", Deposit(1)).state.balance == (6 if status == "accepted" else 1)
 
 
+def test_an_id_of_another_client_need_not_be_text(t):
+    t.send(accounts.commands, Deposit(1), key="a", headers=[("flowlog.command-id", b"x\xff")])
+    assert [entry.id for entry in t.history(accounts, "a")] == [r"x\xff"]
+
+
 def test_a_command_in_another_partition_reaches_its_key(t):
     for partition in range(4):
         t.send(accounts.commands, Deposit(1), key="a", partition=partition)

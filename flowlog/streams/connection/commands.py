@@ -274,11 +274,9 @@ class Commands:
             raise records.broken_events(
                 record.topic, record.partition, record.offset, record.key, version
             )
-        command_id = headers.get(records.ID)
+        command_id = (headers.get(records.ID) or b"").decode(errors="backslashreplace")
         event = self._model.events.decode(record.value or b"")
-        return HistoryEntry(
-            version, record.timestamp_ms, event, command_id.decode() if command_id else None
-        )
+        return HistoryEntry(version, record.timestamp_ms, event, command_id or None)
 
     def _key_bytes(self, key: Any) -> bytes:
         return encode_key(self._node, key)
