@@ -259,6 +259,16 @@ def test_events_or_a_state_that_are_large():
         )
 
 
+@pytest.mark.parametrize(
+    ("items", "id"), [(["a"] * 24_000, "x"), (["a" * 800_000], "x" * 300_000)], ids=["many", "id"]
+)
+def test_a_command_fails_if_no_broker_would_take_its_outcome(items, id):
+    app = fl.App("shop")
+    carts = carts_of(app)
+    with app.test() as t, pytest.raises(fl.CommandError, match="more than 900000 bytes"):
+        t.execute(carts, 1, Add(items=items), id=id)
+
+
 def test_windows_over_events_close_by_their_times_also_behind_a_new_key():
     app = fl.App("shop", partitions=3)
     carts = carts_of(app)

@@ -36,6 +36,8 @@ REPLAYED: Final = "flowlog.replayed"
 
 RECORD_BYTES_MAX: Final = 900_000
 """For all events of a command: they fit one outcome under Kafka's default `max.message.bytes`."""
+EVENT_HEADER_BYTES: Final = len(EVENT) + 7
+"""What an event takes in an outcome beside its own bytes, at most."""
 
 Status = Literal["accepted", "rejected", "conflict", "invalid", "failed"]
 

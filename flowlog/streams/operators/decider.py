@@ -222,7 +222,7 @@ class Decider(KeyedStates):
             outcome = outcome._replace(verdict=replace(outcome.verdict, repeated=True))
             after = before
         else:
-            outcome, events = self._decide(before, raw, headers)
+            outcome, events = self._decide(key, before, raw, headers)
             after = self._remember(before, command_id, outcome, self._outlet.wall_clock())
             if outcome.state is not None:
                 after = after._replace(version=outcome.verdict.version, state=outcome.state)
@@ -252,7 +252,7 @@ class Decider(KeyedStates):
             self._ids.apply(self._ids.changes())
 
     def _decide(
-        self, before: Snapshot, raw: bytes, headers: Mapping[str, Any]
+        self, key: bytes, before: Snapshot, raw: bytes, headers: Mapping[str, Any]
     ) -> tuple[_Outcome, list[Any]]:
         """The outcome, and the events as objects."""
         model, version = self._model, before.version
@@ -268,7 +268,7 @@ class Decider(KeyedStates):
         try:
             events = _as_list(model.deciders[type(command)](state, command))
             encoded = [model.events.encode(event) for event in events]
-            if sum(map(len, encoded)) > records.RECORD_BYTES_MAX:
+            if not _fits(encoded, key, headers.get(records.ID), headers.get(records.REPLY)):
                 raise ValueError(f"its events take more than {records.RECORD_BYTES_MAX} bytes")
             after = self._applied(before.state, encoded)
         except Reject as rejection:
@@ -299,8 +299,8 @@ class Decider(KeyedStates):
             log.warning(_UNHEARD, name, key, verdict.status, verdict.reason, extra=RARELY)
         if any(name in (records.ID, records.REPLY) for name, _ in tags):  # Someone may ask for it.
             tags += ((records.EVENT, event) for event in outcome.events)
-            size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
-            if outcome.state is not None and size_bytes <= records.RECORD_BYTES_MAX:
+            rest = key, reply, *(value for _, value in origin)
+            if outcome.state is not None and _fits(outcome.events, outcome.state, *rest):
                 tags.append((records.STATE, outcome.state))
         value = records.encode_verdict(replace(verdict, reason=verdict.reason[:REASON_MAX]))
         now_ms = max(self._outlet.wall_clock(), message.timestamp()[1])
@@ -315,8 +315,7 @@ class Decider(KeyedStates):
             snapshot = self._forget_expired(snapshot, now_ms)
         if not command_id or outcome.verdict.status not in _DECIDED:
             return snapshot
-        size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
-        if size_bytes > records.RECORD_BYTES_MAX:
+        if not _fits(outcome.events, outcome.state, command_id):
             outcome = outcome._replace(state=None)
         ids.put(_BY_ID + command_id, _encode_outcome(outcome))
         ids.put(_BY_TIME + now_ms.to_bytes(8) + command_id, b"")
@@ -383,6 +382,12 @@ class Decider(KeyedStates):
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)
+
+
+def _fits(events: Sequence[bytes], *rest: bytes | None) -> bool:
+    """Whether one outcome can hold all this."""
+    size_bytes = sum(map(len, events)) + records.EVENT_HEADER_BYTES * len(events)
+    return size_bytes + sum(map(len, filter(None, rest))) <= records.RECORD_BYTES_MAX
 
 
 def _as_list(decided: Any) -> list[Any]:
