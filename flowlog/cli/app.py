@@ -410,8 +410,7 @@ def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
 
     rows = [("delete", "state", str(path)) for path in plan.state]
     rows += [("delete", str(kind_of(plan.app, topic)), topic) for topic in plan.topics]
-    rows += [
-        (f"read from {'end' if topic in plan.skipped else position}", "source", topic)
-        for topic in plan.sources
-    ]
+    moved = {part.topic for part in plan.offsets}
+    begins = dict.fromkeys(moved, position) | dict.fromkeys(plan.skipped, "end")
+    rows += [(f"read from {begins.get(topic, 'start')}", "source", topic) for topic in plan.sources]
     return [{"action": action, "kind": kind, "name": name} for action, kind, name in rows]

@@ -91,7 +91,7 @@ def plan_reset(
     sources = sorted((committed & inventory.partition_counts.keys()) - own)
     offsets: Mapping[Partition, int] = {}
     if begin.anchor is not Anchor.START:
-        moved = sorted(set(sources) - _table_topics(topology))
+        moved = sorted(set(sources) - _whole_topics(topology))
         wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
         offsets = resolve(cluster, begin, wanted)
     app = inventory.app
@@ -144,10 +144,12 @@ def _own_inputs(
     return (committed | topology.own_inputs()) & topology.stream_topics()
 
 
-def _table_topics(topology: Topology | None) -> set[str]:
-    """The topics that are read as tables: those need every row, however old."""
-    stores = topology.stores() if topology else ()
-    return {node.topic.name for _, node in stores if isinstance(node, TableSourceNode)}
+def _whole_topics(topology: Topology | None) -> set[str]:
+    """The topics of tables and aggregates: those need every record, however old."""
+    if topology is None:
+        return set()
+    tables = {node.topic.name for _, node in topology.stores() if isinstance(node, TableSourceNode)}
+    return tables.union(*topology.aggregate_topics())
 
 
 def shortened(cluster: Cluster, topics: Collection[str]) -> list[str]:

@@ -6,10 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 import flowlog as fl
+from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin import reset
 from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.memory.views import MemoryView
 
 
@@ -97,3 +99,17 @@ def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, mo
                 plan(own_topics)
         else:
             assert plan(own_topics) == "app"
+
+
+def test_a_reset_to_a_later_position_reads_all_events(tmp_path, monkeypatch):
+    topology = sums_app("event")[0].topology()
+    counts = dict.fromkeys([*topology.source_topics(), "numbers"], 1)
+    inventory = Inventory("app", {("numbers", 0): TaskPosition()}, counts, (), ())
+    monkeypatch.setattr(reset, "members_of", lambda *_: ())
+    monkeypatch.setattr(reset, "partitions_of", lambda _, topic: [Partition(topic, 0)])
+    monkeypatch.setattr(reset, "resolve", lambda _, begin, parts: dict.fromkeys(parts, 7))
+    cluster, end = SimpleNamespace(refuse_hidden=list), Position(Anchor.END)
+
+    plan = reset.plan_reset(cluster, inventory, end, topology=topology, state_dir=tmp_path)
+
+    assert plan.offsets == {Partition("numbers", 0): 7}
