@@ -57,7 +57,8 @@ class Aggregate(Generic[K, S]):
 
     Attributes:
         events: the stream of its events, for projections and process managers.
-        commands: the topic of its commands, to `send` one without waiting for the outcome.
+        commands: the topic of its commands, to `send` one without waiting for the outcome. Steps
+            use `ctx.execute` instead.
     """
 
     def __init__(
@@ -104,6 +105,9 @@ class Aggregate(Generic[K, S]):
         )
         self.events: Stream[K, Any] = Stream(app, self._node)
         self.commands: Topic[K, Any] = self._add_topics(partitions)
+        self._commands_of_steps = DeclaredTopic[K, Any](
+            topics.commands, key_serde=key_serde, value_serde=model.commands.serde()
+        )
 
     def __repr__(self) -> str:
         return f"<aggregate {self.name}>"
@@ -266,7 +270,7 @@ class Aggregate(Generic[K, S]):
 
     def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]:
         """For `ctx.execute`: the topic and the headers."""
-        return self.commands, command_headers(id=id, expected_version=expected_version)
+        return self._commands_of_steps, command_headers(id=id, expected_version=expected_version)
 
 
 def _annotated_classes(read: Function, at: int, what: str) -> list[type]:

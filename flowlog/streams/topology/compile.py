@@ -98,6 +98,7 @@ def compile_topology(
     for node in _with_side_stores(nodes):
         node.check()
     check_resources(resources, nodes)
+    _check_aggregate_topics(nodes)
     _check_own_topics(nodes)
     update_joined_tables_at_once(nodes)
     policies = [on_error, *(node.on_error for node in nodes), *(c.on_error for c in connectors)]
@@ -206,6 +207,17 @@ def _check_names(nodes: Sequence[Node]) -> None:
                 code="NAME_TAKEN",
                 hint="topics and stores are named after steps: rename one with name=. In a notebook, run the"
                 " cell that creates the app again",
+            )
+
+
+def _check_aggregate_topics(nodes: Sequence[Node]) -> None:
+    """A result keeps its record's headers, such as a command's id, and a reset writes it again."""
+    owners = {n.topic.name: n.owner for n in nodes if isinstance(n, SourceNode) and n.owner}
+    for node in nodes:
+        if isinstance(node, SinkNode) and (owner := owners.get(node.topic.name)):
+            raise TopologyError(
+                f"{node.parents[0].name} writes {node.topic.name}, a topic of aggregate {owner.name}",
+                hint=f"send commands with ctx.execute({owner.name}, key, command)",
             )
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import ProcessingError, StateError
+from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 from flowlog.streams.runtime.versions.rebuild import _refuse_wall_timers
 from flowlog.streams.topology.definition import define
 
@@ -67,6 +67,28 @@ def test_check_passes_a_process_manager(app, seats, expiry):
         t.advance("5s")
 
     fl.testing.check(app, inputs)
+
+
+def test_a_step_cannot_write_commands_with_to(app, seats):
+    """Its result would keep the id of the event's command, and count as a retry of that."""
+
+    @app.stream(seats.events, to=seats.commands)
+    def release(event: Held) -> Hold | None:
+        return Hold(False) if event.is_held else None
+
+    with pytest.raises(TopologyError, match=r"(?s)release writes .*ctx\.execute"):
+        app.topology()
+
+
+def test_a_step_cannot_write_commands_with_send(app, seats):
+    """A reset would not know of them, and send them again."""
+
+    @app.stream(app.topic("payments", value=str))
+    def pay(payment: str, ctx: fl.Ctx) -> None:
+        ctx.send(seats.commands, Hold(True), key="a")
+
+    with app.test() as t, pytest.raises(ProcessingError, match=r"ctx\.execute"):
+        t.send("payments", "p1")
 
 
 def test_a_rebuild_refuses_the_live_versions_wall_clock_timers_before_it_starts(app, expiry):

@@ -52,6 +52,10 @@ class StepWriter:
         self._topology = topology
         self._sub_topology = sub_topology
         self._declared_topics = {topic.name: topic for topic in topology.external_topics}
+        self._aggregate_topics = {
+            self._declared_topics[name] for names in topology.aggregate_topics() for name in names
+        }
+        """`ctx.execute` and the aggregates write these through objects of their own."""
         self._partition_counts = partition_counts
 
     def send(self, step: Node, *record: Any) -> Callable[[], None]:
@@ -73,6 +77,10 @@ class StepWriter:
             if topic not in self._declared_topics:
                 raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
             topic = self._declared_topics[topic]
+        if topic in self._aggregate_topics:
+            raise ValueError(
+                f"{topic.name} belongs to an aggregate: send commands with ctx.execute"
+            )
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
         if self.traces is not None:
