@@ -41,6 +41,7 @@ class RecordIds:
         """Whether a cause may give the step several records, and the step may ask for their ids."""
         self.has_repeatable_commands = False
         """Whether the step has sent a command that it would send again after a reset."""
+        self._reads_topics = _reads_topics(node)
         self._counts: dict[Hashable, int] = {}
         self._update_count = 0
         self._salt = os.urandom(16)
@@ -61,7 +62,7 @@ class RecordIds:
     def note_command(self, message: Any) -> None:
         """The step has sent a command. A reset repeats no tick of a cron, and marks old events."""
         is_tick = type(message) is TimerCause and not message.step
-        if not is_tick and not is_event(message):
+        if not is_tick and (self._reads_topics or not is_event(message)):
             self.has_repeatable_commands = True
 
     def committed(self) -> None:
@@ -93,6 +94,15 @@ def _origin(node: Node, *, keeping_keys: bool = False) -> Node | None:
         if not passes_on or (keeping_keys and node.changes_key):
             return node
     return None
+
+
+def _reads_topics(node: Node) -> bool:
+    """Whether it gets records of a plain topic. They may look like events, but no reset marks them."""
+    return any(
+        parent.owner is None if isinstance(parent, SourceNode) else _reads_topics(parent)
+        for parent in node.parents
+        if not isinstance(parent, FoldNode)
+    )
 
 
 def may_read_id(function: Callable[..., Any]) -> bool:

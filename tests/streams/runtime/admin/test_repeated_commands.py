@@ -61,23 +61,32 @@ def sums_app(cause):
         source = numbers if "topic" in cause else sums.events
         if cause == "table":
             source = source.count(name="counts")
-        if cause == "repartitioned event":
+        if cause in ("repartitioned event", "joined event"):
             source = source.repartition(name="moved")
+        if cause == "joined event":
+
+            def joined(event: Added, count: int | None) -> Added:
+                return event
+
+            source = app.join(source, numbers.count(name="counts"), how="left")(joined)
         app.stream(source, name="sender")(forward_async if "async" in cause else forward)
     return app, sums
 
 
-REPEATED = ["event timer", "wall timer", "table", "topic", "async topic"]
+REPEATED = ["event timer", "wall timer", "table", "topic", "async topic", "topic of events"]
 
 
 @pytest.mark.parametrize(
-    "cause", [*REPEATED, "event", "async event", "repartitioned event", "cron"]
+    "cause", [*REPEATED, "event", "async event", "repartitioned event", "joined event", "cron"]
 )
 def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, monkeypatch):
     app, sums = sums_app(cause)
     with app.test() as t:
         t.execute(sums, "a", Add(1))
-        t.send("numbers", 1, key="a")
+        headers = (
+            [("flowlog.version", b"1")] if cause == "topic of events" else None
+        )  # another app's
+        t.send("numbers", 1, key="a", headers=headers)
         t.advance("90m")
         t.execute(sums, "c", Add(1))
         t.restart()
