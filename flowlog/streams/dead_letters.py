@@ -34,6 +34,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     role: tells a `by=` function or a filter from another step of the same name.
     key, value, headers: UNSET where they are those of the letter.
     obstacle: why the letter cannot be replayed; "" if it can.
+    id: the `ctx.id` of the call, unless the source record alone determines it.
     """
 
     app: str
@@ -45,6 +46,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     value: bytes | msgspec.UnsetType | None = msgspec.UNSET
     headers: Headers | msgspec.UnsetType = msgspec.UNSET
     obstacle: str = ""
+    id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +130,39 @@ class Letter:
         """The header `__streams.errors.NAME`; "" if it has none."""
         # A record that was copied from a letter has that one's headers first.
         return (dict(self.record.headers).get(PREFIX + name) or b"").decode(errors="replace")
+
+
+@dataclass(frozen=True, slots=True)
+class LetterMessage:
+    """The source record of a letter, with the methods of a client's message."""
+
+    letter: Letter
+    origin: tuple[str, int, int]
+
+    def topic(self) -> str:
+        return self.origin[0]
+
+    def partition(self) -> int:
+        return self.origin[1]
+
+    def offset(self) -> int:
+        return self.origin[2]
+
+    def key(self) -> bytes | None:
+        return self.letter.key
+
+    def value(self) -> bytes | None:
+        return self.letter.value
+
+    def headers(self) -> list[tuple[str, bytes | None]] | None:
+        return list(self.letter.headers) or None
+
+    def timestamp(self) -> tuple[int, int]:
+        """A letter of f987fd9 has the record's time as its own."""
+        text = self.letter.field("timestamp")
+        return 1, int(text) if text.removeprefix(
+            "-"
+        ).isdecimal() else self.letter.record.timestamp_ms
 
 
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -273,6 +273,41 @@ def test_a_closed_window_has_a_stable_id_and_an_update_a_new_one(app, numbers, e
     assert (len(ids), len(set(ids))) == ((4, 2) if is_stable else (8, 8))
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_replay_has_the_id_of_the_failed_call_and_never_that_of_another_record(
+    app, numbers, is_async
+):
+    charged, shipped, failing = [], [], {"charge": {1, 2}, "ship": {2}}
+
+    def call(step, calls, item, ctx):
+        calls.append((item, ctx.id))
+        if item in failing[step]:
+            failing[step].remove(item)
+            raise TimeoutError
+        return item
+
+    @app.stream(numbers)
+    def items(count: int) -> Iterator[int]:
+        yield from range(count)
+
+    @app.stream(items, on_error=fl.dlq(), concurrency=1 if is_async else None)
+    def charge(item: int, ctx: fl.Ctx) -> int:
+        return call("charge", charged, item, ctx)
+
+    @app.stream(charge, on_error=fl.dlq())
+    def ship(item: int, ctx: fl.Ctx) -> int:
+        return call("ship", shipped, item, ctx)
+
+    with app.test() as t:
+        t.send(numbers, 4)
+        while letters := t.dead_letters():
+            t.replay(letters[0])
+
+    for calls, count in (charged, 6), (shipped, 5):
+        assert len(calls) == count
+        assert len(set(calls)) == len({id for _, id in calls}) == 4
+
+
 def test_an_id_is_the_same_in_every_release_and_version():
     for version in 1, 2:
         app = fl.App("shop", version=version)

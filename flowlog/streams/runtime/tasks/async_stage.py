@@ -179,5 +179,6 @@ class AsyncStage:
             elif isinstance(result, TableMovingError) or not isinstance(result, Exception):
                 raise result
             else:
+                self._ids.latest_number = 0 if self._is_bare else call.arguments[0].number
                 self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms, headers))
         self._then(done)

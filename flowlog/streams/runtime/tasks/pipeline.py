@@ -83,7 +83,7 @@ class Pipeline:
         self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally, partition)
         self.outputs = self.writer.outputs
         self.pool = runner
-        self._ids: dict[Node, RecordIds] = {}
+        self._ids = self.writer.inputs.ids
         self._counters = counters
         self._drops = Drops(self.tally)
         self._memory = memory

@@ -15,6 +15,7 @@ from typing import Any
 from uuid import UUID
 
 from flowlog.streams.context import Ctx, NumberedCtx, Send
+from flowlog.streams.dead_letters import LetterMessage
 from flowlog.streams.operators.command_records import is_event
 from flowlog.streams.operators.timers import TimerCause
 from flowlog.streams.serdes.serde import Serde
@@ -41,6 +42,8 @@ class RecordIds:
         """Whether a cause may give the step several records, and the step may ask for their ids."""
         self.has_repeatable_commands = False
         """Whether the step has sent a command that it would send again after a reset."""
+        self.latest_number = 0
+        """Of the record that the step is working on."""
         self._reads_topics = _reads_topics(node)
         self._counts: dict[Hashable, int] = {}
         self._update_count = 0
@@ -55,8 +58,14 @@ class RecordIds:
         if message is None:
             self._update_count += 1
             return self._update_count
-        cause = message if type(message) is TimerCause else (message.topic(), message.offset())
-        number = self._counts[cause] = self._counts.get(cause, -1) + 1
+        cause: Hashable
+        if type(message) is TimerCause:
+            cause = message
+        elif type(message) is LetterMessage:
+            cause = message.letter.identity
+        else:
+            cause = message.topic(), message.offset()
+        number = self.latest_number = self._counts[cause] = self._counts.get(cause, -1) + 1
         return number
 
     def note_command(self, message: Any) -> None:
@@ -74,6 +83,11 @@ class RecordIds:
         cause: tuple[object, ...]
         if type(message) is TimerCause:
             cause = "timer", message.step, message.name, message.state_key, message.due_ms, number
+        elif type(message) is LetterMessage and self.is_numbered:
+            letter = message.letter  # Its source record's numbers are taken by other results.
+            if letter.step == self._names[1] and letter.input and letter.input.id:
+                return letter.input.id
+            cause = "letter", letter.identity, number
         elif message is not None:  # The timestamp tells a topic from an earlier one of its name.
             place = message.topic(), message.partition(), message.offset(), message.timestamp()[1]
             cause = "record", *place, number

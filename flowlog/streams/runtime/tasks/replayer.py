@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
 from flowlog.client.records import Headers
-from flowlog.streams.dead_letters import Entry, Letter, State, StepInput
+from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput
 from flowlog.streams.progress.marks import HEADER as TIME_HEADER
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.delays import reaches
@@ -45,39 +44,6 @@ _TRANSPORT_HEADERS: Final = (TIME_HEADER, DELETE_HEADER)
 
 class _ObstacleError(Exception):
     """The letter cannot be replayed, and nothing has changed."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Message:
-    """The source record of a letter, with the methods of a client's message."""
-
-    letter: Letter
-    origin: tuple[str, int, int]
-
-    def topic(self) -> str:
-        return self.origin[0]
-
-    def partition(self) -> int:
-        return self.origin[1]
-
-    def offset(self) -> int:
-        return self.origin[2]
-
-    def key(self) -> bytes | None:
-        return self.letter.key
-
-    def value(self) -> bytes | None:
-        return self.letter.value
-
-    def headers(self) -> list[tuple[str, bytes | None]] | None:
-        return list(self.letter.headers) or None
-
-    def timestamp(self) -> tuple[int, int]:
-        """A letter of f987fd9 has the record's time as its own."""
-        text = self.letter.field("timestamp")
-        return 1, int(text) if text.removeprefix(
-            "-"
-        ).isdecimal() else self.letter.record.timestamp_ms
 
 
 def place_of(letter: Letter) -> tuple[str, int] | None:
@@ -120,7 +86,7 @@ class Replayer:
     def _replay(self, letter: Letter) -> str:
         """Return what the user must know about the result."""
         source, step = self._find(letter)
-        message = letter.origin and _Message(letter, letter.origin)
+        message = letter.origin and LetterMessage(letter, letter.origin)
         given = letter.input or self._infer_input(letter, source, step, message)
         if given.app != self._topology.app:
             raise _ObstacleError(
@@ -180,7 +146,7 @@ class Replayer:
         return source, found.pop()
 
     def _infer_input(
-        self, letter: Letter, source: Source, step: Node, message: _Message | None
+        self, letter: Letter, source: Source, step: Node, message: LetterMessage | None
     ) -> StepInput:
         """For a letter of an earlier release, which has only the source record."""
         assert message is not None, "it has a place"

@@ -16,6 +16,8 @@ from flowlog.streams.topology.replay import gets_source_value, role_of, takes_re
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.topology import SubTopology
 
+from .record_ids import RecordIds
+
 VALUES_MAX_BYTES: Final = 500_000
 """A letter keeps a second value only if both have this size together: the topic must take it."""
 
@@ -35,6 +37,8 @@ class StepInputs:
         self._app = app
         self._sub_topology = sub_topology
         self._partition = partition
+        self.ids: dict[Node, RecordIds] = {}
+        """Of the steps that take an `fl.Ctx`; the pipeline fills it."""
 
     def describe(self, step: Node | None, message: Any, given: Given | str) -> StepInput:
         """`given`: the step's record, or why the letter cannot be replayed."""
@@ -58,6 +62,8 @@ class StepInputs:
                 return replace(kept, obstacle=f"{NOT_KEPT}: it is too large")
         key, headers = given.key, given.headers
         if message is not None:
+            if (ids := self.ids.get(step)) and ids.is_numbered:
+                kept = replace(kept, id=ids.id_of(message, key, ids.latest_number))
             key = UNSET if key == message.key() else key
             headers = UNSET if headers == message.headers() else headers
         headers = headers if headers is UNSET else tuple(headers or ())

@@ -45,8 +45,8 @@ class StepWriter:
         partition: int,
     ) -> None:
         self.outputs = Outputs(self._on_refused)
-        inputs = StepInputs(topology.app, sub_topology, partition)
-        self.failures = Failures(topology.app, topology.on_error, self.outputs, tally, inputs)
+        self.inputs = StepInputs(topology.app, sub_topology, partition)
+        self.failures = Failures(topology.app, topology.on_error, self.outputs, tally, self.inputs)
         self.traces = _traces(topology, sub_topology)
         """None unless tracing is on."""
         self._topology = topology
