@@ -16,7 +16,7 @@ from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.command_records import AggregateTopics, command_headers
 from flowlog.streams.operators.decider import Model
 from flowlog.streams.records import UNSET, Headers
-from flowlog.streams.runtime.queries.texts import Time, time_span
+from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.serdes.tagged import Tagged
@@ -251,16 +251,10 @@ class Aggregate(Generic[K, S]):
         from flowlog.streams.connection.commands import stored_state
 
         state: S
-        if at is not None and version is not None:
-            raise ConfigError("at= and version= exclude each other")
-        if at is not None or version is not None:
-            now_ms = self._app._connection().now_ms()
-            at_ms = None if at is None else time_span(at, None, now_ms)[0]
-            state = self._calls().state_at(key, at_ms=at_ms, version=version)
-        elif find_connection(self._app) is None:  # in a worker's step
+        if at is None and version is None and find_connection(self._app) is None:  # in a step
             _, state = stored_state(self._node, key, self._app._queries())
         else:
-            state = self._calls().state(key, self._app._queries())
+            state = self._calls().get(key, at, version, self._app._queries)
         return state
 
     def _calls(self) -> Commands:

@@ -13,6 +13,7 @@ from flowlog.streams.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.reading import WAIT, Reader, read_options
 from flowlog.streams.records import Headers, Tombstone, Windowed
 from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.stream import Topic
 from flowlog.streams.table import Table, WindowedTable
@@ -87,7 +88,9 @@ class Client:
         """See `Table.get` and `Aggregate.get`."""
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
         if isinstance(table, Aggregate):
-            return table._get(key, at, version)
+            calls = commands_of(self._connection, table._node)
+            state: V = calls.get(key, at, version, self._queries)
+            return state
         if at is not None or version is not None:
             raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
         reader = Reader[K, V](table._as_node(), self._queries())
@@ -202,8 +205,13 @@ class Client:
         return table.to_pandas(types_mapper=pandas.ArrowDtype)
 
     def _queries(self) -> QueryService:
-        """A worker in this process may be the only way to its tables."""
-        return getattr(self._app, "_query_service", None) or self._connection.queries
+        """A worker in this process may be the only way to its tables, if it uses the same cluster."""
+        own = self._connection.queries
+        local: QueryService = getattr(self._app, "_query_service", None) or own
+        if not isinstance(own, RoutedTables):
+            return local
+        is_same = isinstance(local, RoutedTables) and local.bootstrap == own.bootstrap
+        return local if is_same else own
 
     def _check(self, given: Any, kind: Any, what: str) -> None:
         self._connection.check_open()

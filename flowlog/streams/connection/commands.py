@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,6 +27,7 @@ from flowlog.streams.operators import command_records as records
 from flowlog.streams.reading import WAIT, Reader, encode_key, read_options
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.runtime.queries.texts import Time, time_span
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.nodes import DeciderNode
 
@@ -122,6 +123,8 @@ class Commands:
         end_s = time.monotonic() + timeout_s
         try:
             await result_of(self._follow(), timeout_s)
+            for pinned in self._connection.starting_feeds():  # They get this command's changes.
+                await result_of(pinned, end_s - time.monotonic())
             answer = await result_of(self._send(request), end_s - time.monotonic())
         except TimeoutError:
             raise self._unknown(request, timeout_s) from None
@@ -214,6 +217,17 @@ class Commands:
                 del self._versions[next(iter(self._versions))]
 
     # Reading
+
+    def get(
+        self, key: Any, at: Time | None, version: int | None, queries: Callable[[], QueryService]
+    ) -> Any:
+        """See `Aggregate.get`."""
+        if at is not None and version is not None:
+            raise ConfigError("at= and version= exclude each other")
+        if at is None and version is None:
+            return self.state(key, queries())
+        at_ms = None if at is None else time_span(at, None, self._connection.now_ms())[0]
+        return self.state_at(key, at_ms=at_ms, version=version)
 
     def state(self, key: Any, queries: QueryService) -> Any:
         """The state in the key's worker, and at least that of the outcomes so far."""

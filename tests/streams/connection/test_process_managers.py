@@ -2,12 +2,14 @@
 
 import asyncio
 import signal
+import threading
 from dataclasses import dataclass
 
 import pytest
 
 import flowlog as fl
-from flowlog.errors import ConfigError
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.connection.connection import Connection
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 from flowlog.streams.runtime.versions.rebuild import _refuse_wall_timers
 from flowlog.streams.topology.definition import define
@@ -136,3 +138,30 @@ def test_a_lifespan_whose_worker_fails_ends_its_server(app, flowlog_broker, tmp_
 def test_a_traceback_shows_the_hint(app, seats):
     with app.test(), app.connect() as client, pytest.raises(ConfigError, match="\nhint: 0 for"):
         client.get(seats, "a", version=-1)
+
+
+def test_a_client_reads_its_own_cluster(app, seats, flowlog_broker):
+    counts = seats.events.count(name="counts")
+    with app.connect(flowlog_broker.bootstrap) as client, app.test() as t:
+        t.execute(seats, "a", Hold(True))
+        assert client.get(seats, "a", at=t.now_ms) is False
+        with pytest.raises(FlowlogError):
+            client.get(counts, "a", wait=0)
+
+
+def test_execute_waits_for_the_start_of_an_earlier_feed(app, seats):
+    pinned = threading.Event()
+
+    async def program():
+        connection = app._connection()
+        await seats.execute("a", Hold(True))
+        Connection.begin_feed(connection, pinned.wait)
+        try:
+            with pytest.raises(fl.OutcomeUnknown):
+                await seats.execute("a", Hold(False), timeout="50ms")
+        finally:
+            pinned.set()
+        assert (await seats.execute("a", Hold(False))).version == 2
+
+    with app.test():
+        asyncio.run(program())

@@ -33,6 +33,11 @@ class Owners:
         self._positions: dict[TaskId, TaskPosition] = {}
         self._refreshed_s = self._known_s = self._committed_s = -inf
 
+    @property
+    def bootstrap(self) -> str:
+        """The address of the cluster."""
+        return self._cluster.settings.bootstrap
+
     def get(self, task_id: TaskId) -> str | None:
         """The owner's cached HOST:PORT; "" if it serves no queries, None if unknown."""
         position = self._positions.get(task_id)

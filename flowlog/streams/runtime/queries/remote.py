@@ -84,6 +84,11 @@ class RoutedTables(LocalTables):
         super().__init__(worker)
         self._worker = worker
 
+    @property
+    def bootstrap(self) -> str:
+        """The address of the cluster whose tables it reads."""
+        return self._worker.owners.bootstrap
+
     def answer(self, request: Forwarded) -> Page:
         """Serve a query forwarded by another worker.
 
