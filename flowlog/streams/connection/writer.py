@@ -6,6 +6,7 @@ the next batch. A fixed `linger.ms` would delay a single record, or else split t
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -18,9 +19,12 @@ from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
 from flowlog.client.producing import ProducerLog
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
+from flowlog.logs import RARELY
 
 from .records import Sent
 from .waiting import new_future
+
+log: Final = logging.getLogger("flowlog.streams.connection")
 
 FLUSH_S: Final = 0.02
 """How long a slow partition holds up the records for the others."""
@@ -112,10 +116,11 @@ class Writer:
             call(timeout_s)
         except KafkaException as error:
             self._fatal = error.args[0]
-        except SystemError:
+        except Exception:  # Without this thread, every later send would wait for ever.
             if self._log.fatal is None:
-                raise
-            self._fatal = self._log.fatal
+                log.exception("a callback of the producer has failed", extra=RARELY)
+            else:  # It came as a SystemError.
+                self._fatal = self._log.fatal
         self._log.fail_queued(self._producer)
 
     def _produce(self, topic: str, record: OutgoingRecord, future: Future[Sent]) -> None:

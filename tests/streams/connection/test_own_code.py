@@ -17,9 +17,11 @@ from confluent_kafka import Producer
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord
+from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import delete_records
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.ports import free_port
+from flowlog.streams.connection.writer import Writer
 from flowlog.streams.errors import ProcessingError
 from flowlog.testing.broker_process import BrokerProcess
 
@@ -233,6 +235,21 @@ def test_a_send_fails_while_the_broker_is_away(app, views, totals, tmp_path):
     block.__exit__(None, None, None)
     with pytest.raises(FlowlogError, match="cannot connect"), block:
         pass
+
+
+def test_sends_go_on_after_a_callback_of_the_settings_has_raised(flowlog_broker, flowlog_topic):
+    raised, topic = threading.Event(), flowlog_topic()
+
+    def on_statistics(text):
+        if not raised.is_set():
+            raised.set()
+            raise ValueError("a bug in the callback")
+
+    properties = {"statistics.interval.ms": 10, "stats_cb": on_statistics}
+    with closing(Writer(ClientSettings(flowlog_broker.bootstrap, properties), [topic])) as writer:
+        while not raised.is_set():
+            writer.write(topic, OutgoingRecord(b"k", b"v")).result(30)
+        assert writer.write(topic, OutgoingRecord(b"k", b"v")).result(30).offset > 0
 
 
 def test_a_worker_leaves_its_host_alone_and_can_be_stopped(
