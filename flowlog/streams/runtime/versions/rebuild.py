@@ -321,6 +321,8 @@ class Rebuild:
         """
         self.clean_up()
         self.abort()
+        if self._log.versions.live != plan.live:  # The plan may have waited for a confirmation.
+            raise self._superseded_error()
         self._delete(application_id(self.app, self.version))
         entry = self._log.versions.then(
             live=plan.live,

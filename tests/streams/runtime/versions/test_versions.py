@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import msgspec
 import pytest
@@ -24,6 +24,8 @@ from flowlog.streams.runtime.versions.log import VersionRole, Versions, role_of
 from flowlog.streams.runtime.versions.rebuild import (
     Progress,
     ProgressPair,
+    Rebuild,
+    RebuildPlan,
     next_step,
     refuse,
     timed_topics,
@@ -257,3 +259,19 @@ def test_the_live_version_finishes_with_what_was_written_when_it_was_asked() -> 
     assert (ends.call_count, guard.limit(ORDERS_0), guard.limit(("orders", 1))) == (1, 2, 0)
     guard.forget([ORDERS_0])
     assert guard.limit(ORDERS_0) == 0, "another worker may have reported the task as finished"
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_plan_is_refused_if_another_version_became_live_meanwhile(version: int) -> None:
+    app = fl.App("shop", version=version)
+    app.table("orders", value=int)
+    rebuild = Rebuild(Mock(), app.topology(), Mock(), print)
+    versions = Versions(number=5, live=2)
+    log = rebuild._log = Mock(versions=versions, refresh=lambda: versions)
+    with patch.object(rebuild, "_delete") as delete, pytest.raises(StateError) as refusal:
+        rebuild.begin(RebuildPlan("shop", 1, version, ("orders",), (), (), ()))
+    assert (refusal.value.code, delete.called, log.append.called) == (
+        "REBUILD_OVERTAKEN",
+        False,
+        False,
+    )
