@@ -112,6 +112,8 @@ class Commands:
         try:
             self._follow().result(timeout_s)
             answer = self._send(request).result(end_s - time.monotonic())
+        except OutcomeUnknown:  # It is a TimeoutError, and has a better reason.
+            raise
         except TimeoutError:
             raise self._unknown(request, timeout_s) from None
         finally:
@@ -126,6 +128,8 @@ class Commands:
             for pinned in self._connection.starting_feeds():  # They get this command's changes.
                 await result_of(pinned, end_s - time.monotonic())
             answer = await result_of(self._send(request), end_s - time.monotonic())
+        except OutcomeUnknown:  # It is a TimeoutError, and has a better reason.
+            raise
         except TimeoutError:
             raise self._unknown(request, timeout_s) from None
         finally:

@@ -165,3 +165,16 @@ def test_execute_waits_for_the_start_of_an_earlier_feed(app, seats):
 
     with app.test():
         asyncio.run(program())
+
+
+def test_execute_says_why_the_connection_has_ended_before_its_outcome(app, seats):
+    async def program():
+        await seats.execute("a", Hold(True))
+        t.crash()
+        waiting = asyncio.create_task(seats.execute("a", Hold(False)))
+        await asyncio.sleep(0)  # It has sent the command.
+        app._connection().close()
+        await waiting
+
+    with app.test() as t, pytest.raises(fl.OutcomeUnknown, match="has closed its connection"):
+        asyncio.run(program())
