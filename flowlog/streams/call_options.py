@@ -110,8 +110,8 @@ def checked_options(
     within: Duration | None,
 ) -> CallOptions:
     """Raises ConfigError for an option that cannot be used."""
-    if concurrency is not None and concurrency < 1:
-        raise ConfigError("concurrency must be at least 1")
+    if concurrency is not None and (concurrency < 1 or concurrency % 1):
+        raise ConfigError("concurrency must be at least 1, and a whole number")
     if ordered not in (None, "key", "partition", "none"):
         raise ConfigError(f"ordered={ordered!r}", hint='"key", "partition" or "none"')
     if retry is not None and not isinstance(retry, Retry):

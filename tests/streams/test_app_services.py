@@ -127,6 +127,7 @@ def test_a_thread_that_has_timed_out_cannot_send(app, numbers):
     [
         *({"rate": rate} for rate in ("fast", "0/s", "-1/s", "5", 5, "5/0s", "5/3", "nan/s", "5/")),
         {"retry": 3},
+        {"concurrency": 100 / 8},
         {"timeout": 0},
         {"batch": 0},
         {"batch": True},
