@@ -35,6 +35,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     key, value, headers: UNSET where they are those of the letter.
     obstacle: why the letter cannot be replayed; "" if it can.
     id: the `ctx.id` of the call, unless the source record alone determines it.
+    outlives_reset: the record is from an event, and the step gets no replayed events.
     """
 
     app: str
@@ -47,6 +48,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     headers: Headers | msgspec.UnsetType = msgspec.UNSET
     obstacle: str = ""
     id: str = ""
+    outlives_reset: bool = False
 
 
 @dataclass(frozen=True, slots=True)

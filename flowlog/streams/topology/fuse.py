@@ -47,12 +47,11 @@ from .nodes import (
     OperatorNode,
     SinkNode,
     SourceNode,
-    StoreNode,
     SubscribeNode,
     TableKeyNode,
     TableSourceNode,
 )
-from .rekeying import grace_behind_ms, leads_to_state
+from .rekeying import grace_behind_ms, has_state, leads_to_state
 from .segment import UNREAD, Gate, InputNames, Segment
 from .table_rows import regrouper, subscriber
 from .topics import Topic
@@ -262,7 +261,7 @@ class Fuser(CodeWriter):
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
             with self._on_exception(self._fail if later else None):
-                if node.replays and not _has_state(child):
+                if node.replays and not has_state(child):
                     self._open(f"if not {self._constant('is_replayed', is_replayed)}(message):")
                 self._child(child, replace(cursor, is_shared=is_shared))
 
@@ -780,11 +779,6 @@ class _AheadMark(int):
 def _passes_ahead_on(node: Node) -> bool:
     """Whether a step that gathers takes records that are too far ahead, and a later one does not."""
     return not node.depends_on_time and is_awaited(node)
-
-
-def _has_state(node: Node) -> bool:
-    """Whether a step, or any after it, has a store."""
-    return isinstance(node, StoreNode) or any(map(_has_state, node.children))
 
 
 def _answers_for(sink: SinkNode) -> Node:

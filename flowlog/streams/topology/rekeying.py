@@ -19,6 +19,11 @@ def leads_to_state(node: Node) -> bool:
     return not node.changes_key and any(map(leads_to_state, node.children))
 
 
+def has_state(node: Node) -> bool:
+    """Whether a step, or any after it, has a store."""
+    return isinstance(node, StoreNode) or any(map(has_state, node.children))
+
+
 def window_in_keys(node: Node) -> WindowKind | None:
     """The windows that a step's input has in its keys, although it is partitioned without them."""
     for parent in node.parents:

@@ -81,6 +81,7 @@ class AppLetters:
         Where a letter does not name an input record, it counts as read again.
         """
         letters = [letter for letter in self.read() if not letter.is_settled]
+        letters = [one for one in letters if not (one.input and one.input.outlives_reset)]
         read = {letter.origin[0] for letter in letters if letter.origin} & set(plan.sources)
         parts = [part for topic in read for part in partitions_of(self._cluster, topic)]
         starts = {**start_offsets(self._cluster, parts), **plan.offsets} if parts else {}

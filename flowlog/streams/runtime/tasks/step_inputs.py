@@ -8,10 +8,12 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from flowlog.streams.dead_letters import StepInput
+from flowlog.streams.operators.command_records import is_event
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import Node, OperatorNode, SourceNode
+from flowlog.streams.topology.rekeying import has_state
 from flowlog.streams.topology.replay import gets_source_value, role_of, takes_replays
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.topology import SubTopology
@@ -44,6 +46,8 @@ class StepInputs:
         """`given`: the step's record, or why the letter cannot be replayed."""
         topic = self._sub_topology.sources[0].topic.name if message is None else message.topic()
         kept = StepInput(self._app, topic, self._partition, "" if step is None else role_of(step))
+        if step is not None and _skips_old_events(step) and is_event(message):
+            kept = replace(kept, outlives_reset=True)
         if isinstance(given, str):
             return replace(kept, obstacle=given)
         if isinstance(step, SourceNode):  # No step has seen the record.
@@ -68,6 +72,13 @@ class StepInputs:
             headers = UNSET if headers == message.headers() else headers
         headers = headers if headers is UNSET else tuple(headers or ())
         return replace(kept, time_ms=given.time_ms, key=key, value=value, headers=headers)
+
+
+def _skips_old_events(step: Node) -> bool:
+    """Whether it is on a branch of an aggregate's events that leads to no state."""
+    return not has_state(step) and any(
+        parent.replays or _skips_old_events(parent) for parent in step.parents
+    )
 
 
 def kept_serde(step: Node) -> Serde[Any]:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,7 +10,7 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin import reset
+from flowlog.streams.runtime.admin import letters, reset
 from flowlog.streams.runtime.admin.inventory import Inventory
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.memory.views import MemoryView
@@ -122,3 +123,22 @@ def test_a_reset_to_a_later_position_reads_all_events(tmp_path, monkeypatch):
     plan = reset.plan_reset(cluster, inventory, end, topology=topology, state_dir=tmp_path)
 
     assert plan.offsets == {Partition("numbers", 0): 7}
+
+
+def test_a_reset_keeps_the_letters_of_steps_that_it_does_not_run_again():
+    app, sums = sums_app("event")
+
+    def fail(event: Added) -> int:
+        raise ConnectionError
+
+    app.stream(sums.events, name="mail", on_error=fl.dlq())(fail)
+    app.stream(sums.events, name="rate", on_error=fl.dlq())(fail).count(name="rated")
+    with app.test() as t:
+        t.execute(sums, "c", Add(1))
+        found = t.dead_letters()
+    store = Mock(read=lambda: found)
+
+    letters.AppLetters.drop_reread(store, reset.ResetPlan("app", (), (), {}, (), ()))
+
+    assert sorted(letter.step for letter in found) == ["mail", "rate"]
+    assert [letter.step for letter in store.ask.call_args.args[0]] == ["rate"]
