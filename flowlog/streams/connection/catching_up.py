@@ -83,13 +83,12 @@ class CatchUp:
         self._until(self._backfill)
         writes = self._writes()
         topics, passed = set(writes), Offsets()
+        commands = {one.commands for one in self._topology.aggregate_topics()}
         while topics and not self.cancelled.is_set():
-            ends = self._view.end_offsets(self._partitions(topics))
-            ends = {part: end for part, end in ends.items() if end > passed.get(part, 0)}
-            with closing(_Gaps(self._connection, ends)) as gaps:
-                self._until(lambda: self._uncommitted(ends, gaps))  # noqa: B023 - called at once
-            passed |= ends
-            topics = {written for part in ends for written in writes[part.topic]}
+            grown = self._pass_ends(topics, passed)
+            if copied := grown & commands:  # A command may be copied to its key's partition, once.
+                self._pass_ends(copied, passed)
+            topics = {written for topic in grown for written in writes[topic]}
         self._until(self._backfill)  # The tasks behind a repartition topic end theirs later.
         changelogs = [self._topology.changelog_of(node) for _, node in self._topology.tables()]
         events = [one.events for one in self._topology.aggregate_topics()]  # for `history`
@@ -100,6 +99,15 @@ class CatchUp:
             ends = self._view.end_offsets(self._partitions([sink.topic.name]))
             with closing(_Gaps(self._connection, ends)) as gaps:
                 self._until(partial(self._unwritten_rows, sink, ends, gaps))
+
+    def _pass_ends(self, topics: Collection[str], passed: Offsets) -> set[str]:
+        """Wait for commits up to the topics' ends, add those to `passed`, and return which grew."""
+        ends = self._view.end_offsets(self._partitions(topics))
+        ends = {part: end for part, end in ends.items() if end > passed.get(part, 0)}
+        with closing(_Gaps(self._connection, ends)) as gaps:
+            self._until(partial(self._uncommitted, ends, gaps))
+        passed |= ends
+        return {part.topic for part in ends}
 
     def _until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for."""

@@ -8,9 +8,11 @@ from dataclasses import dataclass
 import pytest
 
 import flowlog as fl
+from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connection.connection import Connection
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.versions.rebuild import _refuse_wall_timers
 from flowlog.streams.topology.definition import define
 
@@ -109,6 +111,19 @@ def test_a_step_sends_an_id_and_a_version_through_a_broker(app, seats, flowlog_b
         client.send(payments, "p1")
         client.caught_up()
         assert [entry.event for entry in client.history(seats, "a")] == [Held(True)]
+
+
+@pytest.mark.thorough
+def test_caught_up_waits_for_a_command_that_is_copied_to_its_key(
+    app, seats, flowlog_broker, tmp_path
+):
+    elsewhere = 1 - partition_of(b"a", 2)
+    command = OutgoingRecord(b"a", b'{"type":"Hold","is_held":true}', partition=elsewhere)
+    with app.running(flowlog_broker.bootstrap, state_dir=str(tmp_path), http=None) as client:
+        for count in 1, 2, 3:
+            app._connection().send(seats.commands.name, command).result(60)
+            client.caught_up()
+            assert len(list(client.history(seats, "a"))) == count
 
 
 def test_a_lifespan_whose_worker_fails_ends_its_server(app, flowlog_broker, tmp_path, monkeypatch):
