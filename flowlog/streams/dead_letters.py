@@ -162,9 +162,8 @@ class LetterMessage:
     def timestamp(self) -> tuple[int, int]:
         """A letter of f987fd9 has the record's time as its own."""
         text = self.letter.field("timestamp")
-        return 1, int(text) if text.removeprefix(
-            "-"
-        ).isdecimal() else self.letter.record.timestamp_ms
+        is_number = text.removeprefix("-").isdecimal()
+        return 1, int(text) if is_number else self.letter.record.timestamp_ms
 
 
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
