@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
@@ -110,8 +111,10 @@ def checked_options(
     within: Duration | None,
 ) -> CallOptions:
     """Raises ConfigError for an option that cannot be used."""
-    if concurrency is not None and (concurrency < 1 or concurrency % 1):
-        raise ConfigError("concurrency must be at least 1, and a whole number")
+    if concurrency is not None and not concurrency >= 1:
+        raise ConfigError("concurrency must be at least 1")
+    if isinstance(concurrency, float):  # Released programs may pass one.
+        concurrency = int(min(concurrency, sys.maxsize))
     if ordered not in (None, "key", "partition", "none"):
         raise ConfigError(f"ordered={ordered!r}", hint='"key", "partition" or "none"')
     if retry is not None and not isinstance(retry, Retry):

@@ -127,7 +127,6 @@ def test_a_thread_that_has_timed_out_cannot_send(app, numbers):
     [
         *({"rate": rate} for rate in ("fast", "0/s", "-1/s", "5", 5, "5/0s", "5/3", "nan/s", "5/")),
         {"retry": 3},
-        {"concurrency": 100 / 8},
         {"timeout": 0},
         {"batch": 0},
         {"batch": True},
@@ -481,6 +480,27 @@ def test_a_plain_function_runs_in_threads_and_results_keep_their_order(app, numb
             for number in 1, 2, 3:
                 t.send(numbers, number)
         assert values(t) == [1, -1, 2, -2, 3, -3]
+
+
+@pytest.mark.parametrize(("concurrency", "most"), [(2.5, 2), (3.0, 3), (float("inf"), 6)])
+def test_a_concurrency_that_is_a_float_is_rounded_down(app, numbers, concurrency, most):
+    running, counts, all_there = set(), [], asyncio.Event()
+
+    @app.stream(numbers, concurrency=concurrency, ordered="none")
+    async def slow(number: int) -> None:
+        running.add(number)
+        counts.append(len(running))
+        if len(running) > most or len(counts) == 6:
+            all_there.set()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(all_there.wait(), 0.2)
+        running.remove(number)
+
+    with app.test() as t, t.backlog():
+        for number in range(6):
+            t.send(numbers, number)
+    assert len(counts) == 6
+    assert max(counts) <= most
 
 
 def test_a_batch_gives_each_record_its_result_or_its_error(app, numbers):
