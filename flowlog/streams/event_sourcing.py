@@ -221,6 +221,11 @@ class Aggregate(Generic[K, S]):
             CommandError: no function takes the command, or its function failed. Nothing changed.
             OutcomeUnknown: no outcome came in time. The command may still be decided.
         """
+        from flowlog.streams.connection.calls import refuse_in_step
+
+        refuse_in_step(
+            f"{self.name}.execute()", "ctx.execute() commits a command with the step's input"
+        )
         calls = self._calls()
         request = calls.request(key, command, id, expected_version)
         return await calls.execute_async(request, to_ms(timeout) / 1000)

@@ -193,3 +193,20 @@ def test_execute_says_why_the_connection_has_ended_before_its_outcome(app, seats
 
     with app.test() as t, pytest.raises(fl.OutcomeUnknown, match="has closed its connection"):
         asyncio.run(program())
+
+
+def test_a_step_cannot_wait_for_an_outcome(app, seats, flowlog_broker, tmp_path):
+    """The aggregate's task would wait for the step, and the step for that task."""
+
+    @app.stream(seats.events)
+    async def release(event: Held) -> None:
+        if event.is_held:
+            await seats.execute("a", Hold(False), timeout="5s")
+
+    async def program():
+        async with app.running(flowlog_broker.bootstrap, state_dir=str(tmp_path), http=None):
+            await seats.commands.send(Hold(True), key="a")
+            await asyncio.Event().wait()
+
+    with pytest.raises(ProcessingError, match=r"a step cannot call seats\.execute"):
+        asyncio.run(asyncio.wait_for(program(), 60))
