@@ -6,6 +6,8 @@ They are not attributes of the app, which `app.start` pickles.
 from __future__ import annotations
 
 import threading
+import weakref
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
 from flowlog.errors import FlowlogError
@@ -17,6 +19,10 @@ if TYPE_CHECKING:
 
 _lock: Final = threading.Lock()
 _open: Final[dict[RunnableApp, tuple[Connection, ...]]] = {}
+_around: Final[ContextVar[tuple[tuple[int, weakref.ref[Connection]], ...]]] = ContextVar(
+    "flowlog connections", default=()
+)
+"""The tasks and connections of the `async with` blocks around the caller, the best one first."""
 
 
 def attach(app: RunnableApp, connection: Connection) -> None:
@@ -34,9 +40,25 @@ def detach(app: RunnableApp, connection: Connection) -> None:
             del _open[app]
 
 
+def use_in_task(task_id: int, connection: Connection) -> None:
+    """Give the calls of the current task, and of those that it starts, its outermost connection.
+
+    The block of another task may end first.
+    """
+    known = [one for one in _around.get() if (found := one[1]()) and not found.closed.done()]
+    own = [one for one in known if one[0] == task_id]
+    inherited = [one for one in known if one[0] != task_id]
+    _around.set((*own, (task_id, weakref.ref(connection)), *inherited))
+
+
 def find_connection(app: RunnableApp) -> Connection | None:
-    """A test's, or else the oldest of this process: it outlives those of the blocks within it."""
-    return next((one for one in _open.get(app, ()) if not one.is_inherited), None)
+    """A test's; or else that of a block around the caller; or else the oldest of this process."""
+    usable = [one for one in _open.get(app, ()) if not one.is_inherited]
+    if len(usable) > 1 and not usable[0].is_test:
+        for _, reference in _around.get():
+            if (connection := reference()) in usable:
+                return connection
+    return usable[0] if usable else None
 
 
 def connection_of(app: RunnableApp) -> Connection:

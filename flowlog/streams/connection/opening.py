@@ -21,7 +21,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.worker import configure, new_worker
 
-from .attached import attach, detach, find_connection
+from .attached import attach, detach, find_connection, use_in_task
 from .client import Client
 from .connection import Connection
 from .kafka import KafkaConnection
@@ -73,12 +73,13 @@ class Connecting:
         block = self._begin(is_async=True)
         opening = in_background(block.open, "flowlog-connect")
         try:
-            await result_of(opening)
+            connection = await result_of(opening)
         except BaseException:
             self._block = None
             block.stop.set()
             opening.add_done_callback(lambda _: in_background(block.close, "flowlog-close"))
             raise
+        use_in_task(anyio.get_current_task().id, connection)
         block.cancel_on_failure()
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:

@@ -406,3 +406,35 @@ def test_a_wait_for_the_first_worker_ends_with_the_connection(app, totals, flowl
         changes = client.changes(totals, timeout=WAIT)
     with pytest.raises(FlowlogError, match="has closed its connection"):
         next(changes)
+
+
+def test_a_block_goes_on_after_an_earlier_one_has_ended(app, views, totals, flowlog_broker):
+    async def later(has_subscribed, has_ended):
+        async with app.connect(flowlog_broker.bootstrap), views.subscribe() as feed:
+            has_subscribed.set()
+            await has_ended.wait()
+            await views.send(View("/"))
+            return (await anext(feed)).value
+
+    async def program():
+        has_subscribed, has_ended = asyncio.Event(), asyncio.Event()
+        async with app.connect(flowlog_broker.bootstrap):
+            task = asyncio.create_task(later(has_subscribed, has_ended))
+            await has_subscribed.wait()
+        has_ended.set()
+        return await task
+
+    assert run(program()) == View("/")
+
+
+def test_the_nested_blocks_of_a_task_share_a_connection(app, views, totals, flowlog_broker):
+    """So its feeds get its sends, and its reads are as new as its outcomes."""
+
+    async def program():
+        async with app.connect(flowlog_broker.bootstrap):
+            async with app.connect(flowlog_broker.bootstrap):
+                feed = views.subscribe()
+            await views.send(View("/"))
+            return (await anext(feed)).value
+
+    assert run(program()) == View("/")
