@@ -24,6 +24,7 @@ from .output import Column, emit, emit_document, table_section
 from .text import plural
 
 if TYPE_CHECKING:
+    from flowlog.client.cluster import Cluster
     from flowlog.streams.runtime.admin.inventory import Inventory
     from flowlog.streams.runtime.admin.reset import ResetPlan
     from flowlog.streams.topology.topology import Topology
@@ -182,6 +183,7 @@ def reset_command(
     )
     inventory = take_inventory(cluster, name, topology)
     plan = plan_for(inventory)
+    _refuse_unsent_commands(cluster, plan, topology)
     if plan.is_empty:
         refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
@@ -212,6 +214,7 @@ def reset_command(
     if not yes:
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
         plan = plan_for(take_inventory(cluster, name, topology))  # A worker may have run meanwhile.
+        _refuse_unsent_commands(cluster, plan, topology)
     try:
         execute_reset(cluster, plan)
         if count := AppLetters(cluster, name, topology).drop_reread(plan):
@@ -268,6 +271,14 @@ def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
         return application_id(app, VersionLog(cluster, app).refresh().live), None
     topology = with_current_matches(cluster, load_app(app).topology())
     return topology.app, topology
+
+
+def _refuse_unsent_commands(cluster: Cluster, plan: ResetPlan, topology: Topology | None) -> None:
+    """Without the app's code, only the names of its topics show that it may have an aggregate."""
+    from flowlog.streams.runtime.admin.letters import AppLetters
+
+    if any(topic.endswith("-commands") for topic in plan.sources):
+        AppLetters(cluster, plan.app, topology).refuse_unsent_commands()
 
 
 def _refuse_other_version(cluster: Any, app: str) -> None:

@@ -36,6 +36,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     obstacle: why the letter cannot be replayed; "" if it can.
     id: the `ctx.id` of the call, unless the source record alone determines it.
     outlives_reset: the record is from an event, and the step gets no replayed events.
+    may_owe_commands: it gets replayed events, which send no commands, and this one may lead to some.
     """
 
     app: str
@@ -49,6 +50,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     obstacle: str = ""
     id: str = ""
     outlives_reset: bool = False
+    may_owe_commands: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -140,3 +140,61 @@ def test_a_request_behind_an_open_transaction_counts_as_waiting(shop, ask):
     assert "waiting" in ask("dlq", "replay", shop.name, "-y")
     producer.abort_transaction()
     wait_until(lambda: listed(ask, shop)[0]["state"] == "waiting", what="visible")
+
+
+SUMS = """
+from dataclasses import dataclass
+
+import flowlog as fl
+
+app = fl.App("{name}", partitions=1, on_error=fl.dlq())
+sums = app.aggregate("sums", state=int)
+broken = True
+
+
+@dataclass
+class Add:
+    amount: int
+
+
+@dataclass
+class Added:
+    amount: int
+
+
+@sums.command
+def add(total: int, command: Add) -> Added:
+    return Added(command.amount)
+
+
+@sums.event
+def added(total: int, event: Added) -> int:
+    return total + event.amount
+
+
+@app.stream(sums.events)
+def forward(event: Added, ctx: fl.Ctx, state: fl.State[int]) -> None:
+    if broken:
+        raise ConnectionError
+    if ctx.key == "a":
+        ctx.execute(sums, "b", Add(event.amount))
+"""
+
+
+@pytest.mark.thorough
+def test_a_reset_does_not_lose_the_command_of_a_process_manager_with_state(shop, ask, run):
+    Path(shop.file).write_text(SUMS.replace("{name}", shop.name), encoding="utf-8")
+    reset = "app", "reset", shop.name, "-y", "--state-dir", str(shop.state)
+    with shop.worker() as module, module.app.connect(shop.bootstrap) as client:
+        client.execute(module.sums, "a", module.Add(5))
+        wait_until(lambda: bool(listed(ask, shop)), what="a letter")
+    code, _, err = run(*reset, "-b", shop.bootstrap)
+    assert [letter["state"] for letter in listed(ask, shop, "--all")] == ["open"]
+    assert code != 0
+    assert "COMMANDS_UNSENT" in err
+    with shop.worker() as module, module.app.connect(shop.bootstrap) as client:
+        module.broken = False
+        ask("dlq", "replay", shop.name, "-y")
+        client.caught_up()
+        assert client.get(module.sums, "b") == 5
+    ask(*reset)

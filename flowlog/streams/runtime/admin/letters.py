@@ -19,6 +19,7 @@ from flowlog.client.offsets import (
 )
 from flowlog.client.records import ReceivedRecord
 from flowlog.streams.dead_letters import Letter, ReplayLog, State, letters_of, request
+from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 from flowlog.streams.topology.names import dlq_topic, name_and_version, replay_topic
 from flowlog.streams.topology.topology import Topology
@@ -74,6 +75,21 @@ class AppLetters:
             if all(one.state != "waiting" for one in current) or time.monotonic() >= end_s:
                 return current
             time.sleep(CHECK_S)
+
+    def refuse_unsent_commands(self) -> None:
+        """Before a reset: raises StateError, COMMANDS_UNSENT, if it may lose a letter's commands.
+
+        Keeping such a letter would not do: its replay would add the event to the state twice.
+        """
+        letters = [letter for letter in self.read() if not letter.is_settled]
+        if steps := {one.step for one in letters if one.input and one.input.may_owe_commands}:
+            raise StateError(
+                f"{', '.join(sorted(steps))} failed on events that may lead to commands: a reset"
+                " would drop these dead letters, and sends no command for an old event",
+                code="COMMANDS_UNSENT",
+                hint="first have a worker replay the letters, or drop them to give up the commands",
+                try_command=f"flowlog dlq list {self.app} --step {min(steps)}",
+            )
 
     def drop_reread(self, plan: ResetPlan) -> int:
         """After a reset: drop the letters whose records the app reads again; return how many.

@@ -8,7 +8,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from flowlog.streams.dead_letters import StepInput
-from flowlog.streams.operators.command_records import is_event
+from flowlog.streams.operators.command_records import is_event, is_replayed
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
@@ -16,7 +16,8 @@ from flowlog.streams.topology.nodes import Node, OperatorNode, SourceNode
 from flowlog.streams.topology.rekeying import has_state
 from flowlog.streams.topology.replay import gets_source_value, role_of, takes_replays
 from flowlog.streams.topology.segment import Given
-from flowlog.streams.topology.topology import SubTopology
+from flowlog.streams.topology.sends import sent_topics
+from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .record_ids import RecordIds
 
@@ -35,8 +36,10 @@ NOT_KEPT: Final = "the value that the step got was not kept"
 class StepInputs:
     """For one task."""
 
-    def __init__(self, app: str, sub_topology: SubTopology, partition: int) -> None:
-        self._app = app
+    def __init__(self, topology: Topology, sub_topology: SubTopology, partition: int) -> None:
+        self._app = topology.app
+        self._command_topics = {one.commands for one in topology.aggregate_topics()}
+        self._may_execute: dict[Node, bool] = {}
         self._sub_topology = sub_topology
         self._partition = partition
         self.ids: dict[Node, RecordIds] = {}
@@ -46,8 +49,11 @@ class StepInputs:
         """`given`: the step's record, or why the letter cannot be replayed."""
         topic = self._sub_topology.sources[0].topic.name if message is None else message.topic()
         kept = StepInput(self._app, topic, self._partition, "" if step is None else role_of(step))
-        if step is not None and _skips_old_events(step) and is_event(message):
-            kept = replace(kept, outlives_reset=True)
+        if step is not None and _follows_aggregate(step) and is_event(message):
+            if _skips_old_events(step):
+                kept = replace(kept, outlives_reset=True)
+            elif not is_replayed(message) and self._leads_to_commands(step):
+                kept = replace(kept, may_owe_commands=True)
         if isinstance(given, str):
             return replace(kept, obstacle=given)
         if isinstance(step, SourceNode):  # No step has seen the record.
@@ -72,6 +78,18 @@ class StepInputs:
             headers = UNSET if headers == message.headers() else headers
         headers = headers if headers is UNSET else tuple(headers or ())
         return replace(kept, time_ms=given.time_ms, key=key, value=value, headers=headers)
+
+    def _leads_to_commands(self, step: Node) -> bool:
+        """Whether it, or a step after it, may call `ctx.execute`."""
+        if step not in self._may_execute:
+            topics = {topic for function in step.senders for topic in sent_topics(function)}
+            is_sender = None in topics or not topics.isdisjoint(self._command_topics)
+            self._may_execute[step] = is_sender or any(map(self._leads_to_commands, step.children))
+        return self._may_execute[step]
+
+
+def _follows_aggregate(step: Node) -> bool:
+    return any(parent.replays or _follows_aggregate(parent) for parent in step.parents)
 
 
 def _skips_old_events(step: Node) -> bool:

@@ -45,7 +45,7 @@ class StepWriter:
         partition: int,
     ) -> None:
         self.outputs = Outputs(self._on_refused)
-        self.inputs = StepInputs(topology.app, sub_topology, partition)
+        self.inputs = StepInputs(topology, sub_topology, partition)
         self.failures = Failures(topology.app, topology.on_error, self.outputs, tally, self.inputs)
         self.traces = _traces(topology, sub_topology)
         """None unless tracing is on."""

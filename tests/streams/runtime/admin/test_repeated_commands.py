@@ -14,6 +14,7 @@ from flowlog.streams.runtime.admin import letters, reset
 from flowlog.streams.runtime.admin.inventory import Inventory
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.memory.views import MemoryView
+from tests.streams.test_aggregate_resets import reset as reset_in_test
 
 
 @dataclass
@@ -142,3 +143,37 @@ def test_a_reset_keeps_the_letters_of_steps_that_it_does_not_run_again():
 
     assert sorted(letter.step for letter in found) == ["mail", "rate"]
     assert [letter.step for letter in store.ask.call_args.args[0]] == ["rate"]
+
+
+def test_only_letters_that_may_lead_to_commands_stop_a_reset():
+    app, sums = sums_app("event")
+    mails = app.topic("mails", value=int)
+
+    def fail(event: Added) -> Added:
+        raise ConnectionError
+
+    def manage(event: Added, ctx: fl.Ctx, state: fl.State[int]) -> None:
+        ctx.execute(sums, "b", Add(fail(event).amount))
+
+    def mail(event: Added, ctx: fl.Ctx, state: fl.State[int]) -> None:
+        ctx.send(mails, fail(event).amount)
+
+    def step(name, function, source=sums.events):
+        return app.stream(source, name=name, on_error=fl.dlq())(function)
+
+    step("manager", manage)
+    step("later", manage, step("before", fail))
+    step("mail", mail)
+    step("stateless", fail)
+    step("plain", manage, app.topic("others", value=Added))
+    with app.test() as t:
+        t.execute(sums, "c", Add(1))
+        t.send("others", Added(1), key="c", headers=[("flowlog.version", b"1")])
+        found = t.dead_letters()
+        reset_in_test(t)
+        of_old_events = [one for one in t.dead_letters() if one not in found]
+
+    with pytest.raises(StateError, match=r"^before, manager failed on events"):
+        letters.AppLetters.refuse_unsent_commands(Mock(read=lambda: found))
+    assert "manager" in {letter.step for letter in of_old_events}
+    letters.AppLetters.refuse_unsent_commands(Mock(read=lambda: of_old_events))

@@ -16,7 +16,7 @@ from flowlog.streams.runtime.tasks.step_inputs import StepInputs
 def inputs():
     app = fl.App("shop")
     app.topic("orders", value=str).count(name="counts")
-    return StepInputs("shop", app.topology().sub_topologies[0], 0)
+    return StepInputs(app.topology(), app.topology().sub_topologies[0], 0)
 
 
 @pytest.mark.parametrize("policy", [SKIP, Dlq()])
