@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 import flowlog as fl
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 
 
 @dataclass
@@ -106,3 +107,28 @@ def test_an_outcome_is_kept_until_its_command_is_gone(app, sums):
     commands, outcomes = sums.commands.config, app.topics["app-sums-outcomes"].config
     segment_ms = int(commands.get("segment.ms", 7 * 86_400_000))
     assert int(outcomes["retention.ms"]) > int(commands["retention.ms"]) + segment_ms
+
+
+def test_a_forwarded_command_is_decided_once_if_the_brokers_clock_went_back(app, sums):
+    other = 1 - partition_of(b"a", 2)
+    with app.test(partitions=2) as t:
+        for amount, time_ms in (1, 2_000), (2, 1_000):
+            t.send(sums.commands, Add(amount), key="a", partition=other, timestamp=time_ms)
+        for _ in range(2):
+            reset(t)
+            assert t.state(sums, "a") == 3
+
+
+def test_a_copy_from_a_topic_that_was_created_anew_is_not_taken_for_an_old_one(app, sums):
+    own = partition_of(b"a", 2)
+
+    def send_copy(offset, time_ms):
+        headers = [("flowlog.copy-of", b"%d %d %d" % (1 - own, offset, time_ms))]
+        t.send(sums.commands, Add(1), key="a", headers=headers)
+
+    with app.test(partitions=2) as t:
+        send_copy(50, 1_000)
+        send_copy(0, 2_000)
+        reset(t)
+        send_copy(1, 2_000)
+        assert t.state(sums, "a") == 3

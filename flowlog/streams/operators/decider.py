@@ -10,7 +10,8 @@ A state is stored as a `Snapshot`:
 
 The side store is a `StateMaps`. For each remembered id it has `_BY_ID` + id, with the outcome, and
 `_BY_TIME` + time + id, which orders them for expiry. `_FORWARDED` + partition has the place of
-the last command from there: after a reset that partition's task forwards them all again.
+the last command from there, and the latest time of any: after a reset that partition's task forwards
+them all again.
 """
 
 from __future__ import annotations
@@ -243,12 +244,18 @@ class Decider(KeyedStates):
         found = place and _PLACE.fullmatch(place)
         if not found or (last := self._ids.get(_FORWARDED + found[1])) is UNSET:
             return False
-        _, last_offset, last_ms = map(int, last.split())
-        return int(found[2]) <= last_offset and int(found[3]) <= last_ms
+        _, last_offset, *times_ms = map(int, last.split())
+        return int(found[2]) <= last_offset and int(found[3]) <= max(times_ms)
 
     def _note_copy(self, place: bytes | None) -> None:
-        if place and (found := _PLACE.fullmatch(place)) and not self._is_known_copy(place):
-            self._ids.put(_FORWARDED + found[1], place)
+        """The latest time is kept too: a partition's next leader may have a clock that is behind."""
+        if not place or not (found := _PLACE.fullmatch(place)):
+            return
+        name, offset, time_ms = _FORWARDED + found[1], int(found[2]), int(found[3])
+        last = self._ids.get(name)
+        _, last_offset, *times_ms = (0, -1, time_ms) if last is UNSET else map(int, last.split())
+        if offset > last_offset or time_ms > times_ms[0]:
+            self._ids.put(name, b"%s %d" % (place, max(time_ms, *times_ms)))
             self._ids.apply(self._ids.changes())
 
     def _decide(
