@@ -1,10 +1,12 @@
 """An aggregate that has lost its offsets and state decides nothing twice."""
 
 from dataclasses import dataclass
+from uuid import UUID
 
 import pytest
 
 import flowlog as fl
+from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 
 
@@ -132,3 +134,31 @@ def test_a_copy_from_a_topic_that_was_created_anew_is_not_taken_for_an_old_one(a
         reset(t)
         send_copy(1, 2_000)
         assert t.state(sums, "a") == 3
+
+
+def test_a_join_of_commands_needs_them_in_their_keys_partitions(app, sums):
+    @app.join(sums.commands, sums.events.count(name="counts"), how="left")
+    def earlier(command: bytes, count: int | None) -> int:
+        return count or 0
+
+    with app.test(partitions=2) as t:
+        t.execute(sums, "a", Add(1))
+        with pytest.raises(StateError, match="the same keys in different partitions"):
+            t.send(sums.commands, Add(1), key="b", partition=1 - partition_of(b"b", 2))
+
+
+def test_a_command_whose_key_is_spelled_differently_is_reported(app, caplog):
+    sums = app.aggregate("sums", state=int, key=UUID)
+
+    @sums.command
+    def add(total: int, command: Add) -> None:
+        return None
+
+    @sums.event
+    def added(total: int, event: Added) -> int:
+        return total
+
+    with app.test() as t:
+        key = str(UUID(int=0xABC)).upper().encode()
+        t.send_raw(sums.commands, b'{"type":"Add","amount":1}', key=key)
+    assert "which the app writes as" in caplog.text

@@ -41,9 +41,13 @@ class PlacementCheck:
         self._samples: dict[str, KeySample] = {}
         self._checks: dict[str, CopartitionCheck] = {}
         self._spellings = KeySpellings(topology)
+        self._of_aggregates: set[str] = set()
         for sub_topology in topology.sub_topologies:
-            if any(node.replays for node in sub_topology.stores):
-                continue  # An aggregate moves each command to its key, and checks its events.
+            readers = (step for one in sub_topology.sources for step in one.node.children)
+            if {step.replays for step in readers if leads_to_state(step)} == {True}:
+                # An aggregate moves each command to its key, and checks its events.
+                self._of_aggregates.update(sub_topology.topics)
+                continue
             sources = [one for one in sub_topology.sources if leads_to_state(one.node)]
             external = [one.topic.name for one in sources if not one.is_repartition]
             own = [one.topic.name for one in sources if one.is_repartition]
@@ -72,7 +76,7 @@ class PlacementCheck:
             StateError: topics that are read together place their keys differently.
         """
         sample, check = self._samples.get(topic), self._checks.get(topic)
-        if not sample and not check and not self._spellings.wants(topic):
+        if not (sample or check or topic in self._of_aggregates or self._spellings.wants(topic)):
             return
         sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]
         keys = [key for message in sampled if (key := message.key()) is not None]
