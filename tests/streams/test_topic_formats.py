@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import partial
-from typing import Literal
+from typing import Literal, NamedTuple
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -479,3 +479,116 @@ def test_an_integer_that_does_not_fit_its_avro_type_is_refused():
         read_back(narrow, Visit(2**31, 1.0))
     with pytest.raises(ValueError, match="would be read back"):
         read_back(fl.avro(list[float | int]), [2**53 + 1])
+
+
+@dataclass(frozen=True)
+class Id:
+    id: int
+
+
+@dataclass(frozen=True)
+class ShopId:
+    id: int
+    shop: str = "main"
+
+
+class IdModel(pydantic.BaseModel, frozen=True):
+    number: int = pydantic.Field(validation_alias="id")
+
+
+class OpenId(pydantic.BaseModel, frozen=True, extra="allow"):
+    id: int
+
+
+def holder(kind):
+    return msgspec.defstruct("Holder", [("ids", tuple[kind, ...] | None)], frozen=True)
+
+
+def struct(*names, **options):
+    return msgspec.defstruct(f"Of{len(names)}", [(n, int) for n in names], frozen=True, **options)
+
+
+def rows_by_key(form, writer, *keys):
+    """Those of a table with keys in `form`, after another producer has written a row for each key."""
+    app = fl.App("shop")
+    other = app.topic("other", key=writer, value=int)
+    app.table("in", key=form, value=int).filter(lambda _: True, name="all").to("out")
+    with app.test() as t:
+        for number, key in enumerate(keys):
+            t.send_raw("in", b"%d" % number, key=other.key_serde.encode(key))
+        return {row.key: row.value for row in t.read_raw("out")}
+
+
+@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize(
+    ("kind", "key"),
+    [
+        (Id, ShopId(1, "a")),
+        (IdModel, ShopId(1, "a")),
+        (holder(Id), holder(ShopId)((ShopId(1, "a"),))),
+        (
+            struct("id", tag="a") | struct("id", "shop", tag="b"),
+            struct("id", "shop", tag="a")(1, 2),
+        ),
+    ],
+    ids=["dataclass", "pydantic", "nested", "union"],
+)
+def test_a_key_with_a_field_that_its_class_lacks_is_refused(form, kind, key):
+    with pytest.raises(ProcessingError, match="the key has the field 'shop'"):
+        rows_by_key(form(kind), form(type(key)), key)
+
+
+@pytest.mark.parametrize("form", [fl.json_schema, fl.msgpack])
+def test_a_key_that_is_a_longer_array_than_its_struct_is_refused(form):
+    short, long = struct("id", array_like=True), struct("id", "shop", array_like=True)
+    assert len(rows_by_key(form(short), form(short), short(1), short(2))) == 2
+    with pytest.raises(ProcessingError, match="the key has the field 1"):
+        rows_by_key(form(short), form(long), long(1, 2))
+
+
+@pytest.mark.parametrize("form", [fl.json_schema, fl.msgpack])
+@pytest.mark.parametrize(
+    ("kind", "key"),
+    [
+        (Id | tuple[int, ...], ShopId(1, "a")),
+        (tuple[int, Id], (1, ShopId(1, "a"))),
+        (NamedTuple("Pair", [("n", int), ("id", Id)]), (1, ShopId(1, "a"))),
+    ],
+    ids=["union", "tuple", "named"],
+)
+def test_a_field_is_missed_in_keys_with_tuples_too(form, kind, key):
+    writer = tuple[int, ShopId] if isinstance(key, tuple) else ShopId
+    with pytest.raises(ProcessingError, match="the key has the field 'shop'"):
+        rows_by_key(form(kind), form(writer), key)
+
+
+@pytest.mark.parametrize(
+    "reader", [record("ShopId", id="long"), record("ShopId", id="long", shop="string")]
+)
+def test_a_given_avro_schema_drops_no_field_of_a_key(reader):
+    with pytest.raises(ProcessingError, match="the key has the field 'shop'"):
+        rows_by_key(fl.avro(Id, schema=reader), fl.avro(ShopId), ShopId(1, "a"))
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_a_key_is_read_if_its_class_keeps_every_field(form):
+    assert len(rows_by_key(form(ShopId), form(Id), Id(1), Id(2))) == 2
+    assert len(rows_by_key(form(IdModel), form(Id), Id(1), Id(2))) == 2
+    assert len(rows_by_key(form(OpenId), form(ShopId), ShopId(1, "a"), ShopId(1, "b"))) == 2
+
+
+def test_a_field_of_a_key_is_read_by_its_avro_alias():
+    reader = record("Id", number={"type": "long", "aliases": ["id"]})
+    assert (
+        len(rows_by_key(fl.avro(struct("number"), schema=reader), fl.avro(Id), Id(1), Id(2))) == 2
+    )
+
+
+def test_protobuf_keys_stay_apart_by_fields_that_their_class_lacks(tmp_path):
+    old, new = generated(
+        tmp_path,
+        formats_old='syntax = "proto3"; package old; message Key { int32 id = 1; }',
+        formats_new='syntax = "proto3"; package new; message Key { int32 id = 1; string shop = 2; }',
+    )
+    keys = new.Key(id=1, shop="a"), new.Key(id=1, shop="b")
+    assert len(rows_by_key(fl.protobuf(old.Key), fl.protobuf(new.Key), *keys)) == 2

@@ -112,6 +112,12 @@ class Parsed:
                             inner = f"{_names(read)[0]}.{field['name']}"
                             waiting.append((inner, found[0], field["type"]))
 
+    def left_out(self, writer: Parsed) -> Iterator[str]:
+        """The writer's fields that are dropped when a record is resolved to this schema."""
+        for _, written, read in self.pairs(writer):
+            known = {name for field in read.get("fields", ()) for name in _names(field)}
+            yield from (f["name"] for f in written.get("fields", ()) if f["name"] not in known)
+
     def _branches(self, schema: Any) -> list[Any]:
         return [self.definition(one) for one in (schema if isinstance(schema, list) else [schema])]
 

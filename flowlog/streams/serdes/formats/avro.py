@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from flowlog.errors import ConfigError
@@ -18,6 +18,7 @@ from .avro_schema import schema_of
 from .binding import Codec, Place, Registration
 from .classes import Scale, dumper, loader, with_defaults
 from .link import AnyRegistry, Cached, writer_schema
+from .whole_keys import lacking, whole_keys
 
 
 class Avro:
@@ -63,18 +64,24 @@ class Avro:
 
     def codec(self, place: Place) -> Codec:
         head = self._registration.head(place, lambda _: Schema(self._text))
-        reader_of = Cached(place.link, self._reader)
+        reader_of = Cached(place.link, partial(self._reader, place.is_key))
         return Codec(
             lambda value: head() + self._write(value),
             lambda data: reader_of(id_in(data))(data),
             is_framed=True,
         )
 
-    def _reader(self, registry: AnyRegistry, schema_id: int) -> Callable[[bytes], Any]:
+    def _reader(
+        self, is_key: bool, registry: AnyRegistry, schema_id: int
+    ) -> Callable[[bytes], Any]:
         """A class needs no Avro resolution: it matches fields by name, whatever the record's is."""
         writer, load = writer_schema(registry, schema_id, "AVRO"), loader(self._kind)
         for _, written, read in self._own.pairs(writer):
             if "logicalType" not in read:  # The class has the plain type, as `int` for a time.
                 written.pop("logicalType", None)
         reader = None if self._is_derived or writer.identity == self._own.identity else self._own
+        if is_key:
+            for name in reader.left_out(writer) if reader else ():
+                raise lacking(name)
+            load = whole_keys(self._kind, load)
         return lambda data: load(writer.read(data, HEAD_BYTES, reader))

@@ -22,6 +22,7 @@ class Place(NamedTuple):
 
     link: RegistryLink
     subject: str
+    is_key: bool = False
 
 
 class Codec(NamedTuple):
@@ -79,7 +80,7 @@ def key_serde_in(topic: str, given: Any, link: RegistryLink) -> Serde[Any]:
     """Like `value_serde_in`, for keys."""
     if not isinstance(given, TopicFormat):
         return key_serde_for(given)
-    codec = given.codec(Place(link, f"{topic}-key"))
+    codec = given.codec(Place(link, f"{topic}-key", is_key=True))
     try:
         plain = key_serde_for(given.type)
     except ConfigError:

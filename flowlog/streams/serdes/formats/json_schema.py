@@ -17,6 +17,7 @@ from flowlog.streams.serdes.typed_json import json_serde, models_in, writes_alia
 from .binding import Codec, Place, Registration
 from .classes import with_defaults
 from .link import Cached
+from .whole_keys import whole_keys
 
 _DRAFT_7: Final = "http://json-schema.org/draft-07/schema#"
 _DRAFT_2020: Final = "https://json-schema.org/draft/2020-12/schema"
@@ -40,6 +41,7 @@ def codec(
     own = Cached(place.link, lambda *_: (Parsed(Resolved(text, "JSON")), proof_for(kind)))
 
     write = with_defaults(kind, plain.encode)
+    read = whole_keys(kind, plain.decode, json.loads) if place.is_key else plain.decode
 
     def encode(value: Any) -> bytes:
         (schema, is_exact), encoded = own(), write(value)
@@ -50,7 +52,7 @@ def codec(
 
     def decode(data: bytes) -> Any:
         id_in(data)
-        return plain.decode(data[HEAD_BYTES:])
+        return read(data[HEAD_BYTES:])
 
     return Codec(encode, decode, is_framed=True)
 

@@ -33,6 +33,7 @@ from .classes import (
 )
 from .debezium import key_codec, row_codec
 from .debezium_columns import NANOSECONDS, Columns, Unit
+from .whole_keys import whole_keys
 
 T = TypeVar("T")
 
@@ -64,13 +65,14 @@ def serde(kind: type[T], *, encode: Callable[[T], bytes], decode: Callable[[byte
 def msgpack(kind: type[T]) -> Serde[T]:
     """MessagePack. It needs no registry and no extra. Times with a zone are read back in UTC."""
     json_serde(kind)  # It refuses the same types.
-    pack = Encoder(enc_hook=plain_number).encode
+    pack, unpack = Encoder(enc_hook=plain_number).encode, Decoder().decode
     if models_in(kind):
-        dump, load, unpack = dumper(kind), loader(kind), Decoder().decode
+        dump, load = dumper(kind), loader(kind)
         codec = Codec(lambda value: pack(dump(value)), lambda data: load(unpack(data)))
     else:
         codec = Codec(with_defaults(kind, pack), Decoder(kind).decode)
-    return topic_format("msgpack", kind, lambda _: codec)
+    for_keys = codec._replace(decode=whole_keys(kind, codec.decode, unpack))
+    return topic_format("msgpack", kind, lambda place: for_keys if place.is_key else codec)
 
 
 def avro(
