@@ -592,3 +592,32 @@ def test_protobuf_keys_stay_apart_by_fields_that_their_class_lacks(tmp_path):
     )
     keys = new.Key(id=1, shop="a"), new.Key(id=1, shop="b")
     assert len(rows_by_key(fl.protobuf(old.Key), fl.protobuf(new.Key), *keys)) == 2
+
+
+def test_a_nested_protobuf_message_after_a_map_is_not_taken_for_its_neighbour(tmp_path):
+    """Confluent's Python serializer numbers them 1 and 2. Its Java serializer may say 0 and 1."""
+    [module] = generated(
+        tmp_path,
+        formats_map='syntax = "proto3"; package maps; message Event { map<string, int32> tags = 1;'
+        " message Paid { int32 cents = 1; } message Refunded { int32 cents = 1; } }",
+    )
+    app, event = fl.App("shop"), module.Event
+    paid = app.topic("paid", value=fl.protobuf(event.Paid)).value_serde
+    refunded = app.topic("refunded", value=fl.protobuf(event.Refunded)).value_serde
+    with app.test():
+        data = refunded.encode(event.Refunded(cents=5))
+        assert data[5:] == b"\4\0\4\x08\5"
+        first, second = (data[:7] + index + data[8:] for index in (b"\0", b"\2"))
+        schema, unclear = parse(app._registry.get().schema(1)), "Event.Paid or Event.Refunded"
+        for attempt in (
+            lambda: paid.decode(second),
+            lambda: refunded.decode(second),
+            lambda: schema.to_json(second[5:]),
+            lambda: paid.encode(event.Paid()),
+            lambda: schema.json_encoder("Event.Paid"),
+        ):
+            with pytest.raises(ValueError, match=unclear):
+                attempt()
+        assert refunded.decode(data) == event.Refunded(cents=5)
+        assert paid.decode(first) == event.Paid(cents=5)
+        assert schema.to_json(first[5:]) == b'{"cents":5}'

@@ -3,6 +3,9 @@
 A payload begins with the path to its message among the file's, in zigzag varints:
 
     count | index of the message | index of the nested message …      or 0 alone, for the first message
+
+A map field defines a nested message too. Confluent's Python serializer counts it. The Java one does not
+if it normalizes the schema, or has it as text with `map<>` (`ProtobufSchema.toMessageIndexes`).
 """
 
 from __future__ import annotations
@@ -107,14 +110,9 @@ class Parsed:
         return file_problems(self.file, writer.file)
 
     def message_at(self, indexes: Sequence[int]) -> Any:
-        """The descriptor of a message. Raises ValueError if there is none."""
-        protos, names = self._files[_OWN_NAME].message_type, [self.file.package]
-        for index in indexes:
-            if not 0 <= index < len(protos):
-                raise ValueError(f"the schema has no message at {list(indexes)}")
-            names.append(protos[index].name)
-            protos = protos[index].nested_type
-        return self._pool.FindMessageTypeByName(".".join(names).lstrip("."))
+        """The descriptor of a message. Raises as `_name_at`."""
+        name = _name_at(self._files[_OWN_NAME], indexes)
+        return self._pool.FindMessageTypeByName(f"{self.file.package}.{name}".lstrip("."))
 
     def read(self, payload: bytes) -> Any:
         """The message. It may raise anything for other bytes."""
@@ -156,11 +154,13 @@ def message_json(message: Any) -> bytes:
 
 
 def indexes_of(descriptor: Any) -> bytes:
-    """What a payload of this message begins with."""
-    protos, indexes = FileDescriptorProto.FromString(descriptor.file.serialized_pb).message_type, []
+    """What a payload of this message begins with. Raises ValueError if that may mean another one."""
+    file = FileDescriptorProto.FromString(descriptor.file.serialized_pb)
+    protos, indexes = file.message_type, []
     for name in local_name(descriptor).split("."):
         indexes.append([proto.name for proto in protos].index(name))
         protos = protos[indexes[-1]].nested_type
+    _name_at(file, indexes)
     encoded = bytearray()
     for number in [0] if indexes == [0] else [len(indexes), *indexes]:
         number <<= 1
@@ -169,6 +169,29 @@ def indexes_of(descriptor: Any) -> bytes:
             number >>= 7
         encoded.append(number)
     return bytes(encoded)
+
+
+def _name_at(file: Any, indexes: Sequence[int]) -> str:
+    """Raises ValueError unless the two ways to count lead to one message."""
+    found = set()
+    for counts_maps in True, False:
+        protos, names = file.message_type, []
+        for index in indexes:
+            protos = [one for one in protos if counts_maps or not one.options.map_entry]
+            if not 0 <= index < len(protos) or protos[index].options.map_entry:
+                break
+            names.append(protos[index].name)
+            protos = protos[index].nested_type
+        else:
+            found.add(".".join(names))
+    if not found:
+        raise ValueError(f"the schema has no message at {list(indexes)}")
+    if len(found) > 1:
+        raise ValueError(
+            f"the message at {list(indexes)} may be {' or '.join(sorted(found))}: serializers"
+            " number nested messages differently after a map; use a top-level message"
+        )
+    return found.pop()
 
 
 def read_indexes(data: bytes, start: int) -> tuple[tuple[int, ...], int]:

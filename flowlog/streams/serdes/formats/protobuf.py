@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from functools import partial
 from typing import Any
 
 from flowlog.registry.schemas import HEAD_BYTES, Reference, Schema, id_in
@@ -20,13 +21,17 @@ from .link import AnyRegistry, Cached, writer_schema
 
 def codec(kind: Any, registration: Registration, place: Place) -> Codec:
     """For a generated class."""
-    plain, indexes = message_serde(kind), indexes_of(kind.DESCRIPTOR)
+    plain = message_serde(kind)
+    indexes = Cached(place.link, lambda *_: indexes_of(kind.DESCRIPTOR))  # Only writing may fail.
 
     def own_schema(registry: AnyRegistry) -> Schema:
         return _schema_of(kind.DESCRIPTOR.file, registry, may_add=registration.may_add)
 
-    def written_name(registry: AnyRegistry, key: tuple[int, tuple[int, ...]]) -> str:
-        return local_name(writer_schema(registry, key[0], "PROTOBUF").message_at(key[1]))
+    # Apart from the names, or protoc would run again for each record that is refused.
+    schema_of = Cached(place.link, partial(writer_schema, kind="PROTOBUF"))
+
+    def written_name(_: AnyRegistry, key: tuple[int, tuple[int, ...]]) -> str:
+        return local_name(schema_of(key[0]).message_at(key[1]))
 
     head, name_of = registration.head(place, own_schema), Cached(place.link, written_name)
     own_name = local_name(kind.DESCRIPTOR)
@@ -39,7 +44,7 @@ def codec(kind: Any, registration: Registration, place: Place) -> Codec:
             raise ValueError(f"the record is a message {name}, not {own_name}")
         return kind.FromString(data[start:])
 
-    return Codec(lambda value: head() + indexes + plain.encode(value), decode, is_framed=True)
+    return Codec(lambda value: head() + indexes() + plain.encode(value), decode, is_framed=True)
 
 
 def _schema_of(file: Any, registry: AnyRegistry, *, may_add: bool) -> Schema:
