@@ -314,7 +314,7 @@ def _change_quorum(
 def _show_quorum(chosen: Options) -> None:
     with _admin(chosen) as admin:
         quorum = admin.quorum()
-    now_ms = SystemClock().now_ms()
+    now_ms = quorum.time_ms or SystemClock().now_ms()
     end_offset = max((m.end_offset or 0 for m in quorum.members), default=0)
 
     def seconds_since(then_ms: int | None) -> float | None:

@@ -122,14 +122,17 @@ class QuorumState(NamedTuple):
         return next((one.fetched_ms for one in self.members if one.node_id == self.leader), None)
 
     def problems(self, now_ms: int) -> list[Problem]:
-        """Voters that have not fetched recently, or that came back with another folder."""
+        """Voters that have not fetched recently, or that came back with another folder.
+
+        `now_ms` counts only if the leader gives no time: this machine's clock may differ from its.
+        """
         observers = {m.node_id: m.fetched_ms or 0 for m in self.members if not m.is_voter}
         details = {}
         for voter in (m for m in self.members if m.is_voter and m.node_id != self.leader):
             node = voter.node_id
             if observers.get(node, 0) > (voter.fetched_ms or 0):
                 details[node] = f"its folder is new: flowlog cluster quorum add {node} --apply"
-            elif voter.is_away(now_ms):
+            elif voter.is_away(self.time_ms or now_ms):
                 details[node] = "it is not fetching the metadata log"
         return [Problem("voter-away", f"node {node}", detail) for node, detail in details.items()]
 

@@ -11,9 +11,17 @@ import pytest
 
 from flowlog.cli import cluster
 from flowlog.client import cluster_admin
-from flowlog.client.cluster_admin import Broker, ClusterState, Move, PartitionState, QuorumState
+from flowlog.client.cluster_admin import (
+    Broker,
+    ClusterState,
+    Move,
+    PartitionState,
+    QuorumMember,
+    QuorumState,
+)
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address
+from flowlog.clock import SystemClock
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -64,3 +72,23 @@ def test_no_broker_is_called_up_without_a_controller(run: Run, admin: Mock) -> N
     admin.describe.return_value = replace(state(), quorum=None)
     brokers = json.loads(run("cluster", "info", "-o", "json")[1])["brokers"]
     assert {row["state"] for row in brokers} == {"unknown"}
+
+
+@pytest.mark.parametrize("skew_ms", [-3_600_000, 3_600_000])
+def test_voters_are_judged_by_their_leaders_clock(
+    run: Run, monkeypatch: pytest.MonkeyPatch, skew_ms: int
+) -> None:
+    now_ms = SystemClock().now_ms() + skew_ms
+    times = {1: now_ms, 2: now_ms - 500, 3: now_ms - 60_000}
+    members = tuple(QuorumMember(node, True, 0, ms, ms, None) for node, ms in times.items())
+    quorum = QuorumState(1, 1, 0, members)
+    described = ClusterState("id", quorum, (), (), ())
+    monkeypatch.setattr(cluster_admin.ClusterAdmin, "describe", lambda _: described)
+    monkeypatch.setattr(cluster_admin.ClusterAdmin, "quorum", lambda _: quorum)
+
+    code, out, _ = run("cluster", "health", "-o", "json")
+    assert (code, [row["subject"] for row in json.loads(out or "[]")]) == (6, ["node 3"])
+    assert json.loads(run("cluster", "info", "-o", "json")[1])["problems"] == json.loads(out)
+    rows = json.loads(run("cluster", "quorum", "-o", "json")[1])["members"]
+    for name in "silent_seconds", "behind_seconds":
+        assert [row[name] for row in rows] == [0, 0.5, 60]

@@ -35,7 +35,7 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
         state = admin.describe()
     after_ms, cluster_ms = clock.now_ms(), state.quorum.time_ms if state.quorum else None
     kinds: defaultdict[str, list[Problem]] = defaultdict(list)
-    for problem in state.problems(cluster_ms or after_ms):
+    for problem in state.problems(after_ms):
         kinds[problem.problem].append(problem)
     for kind, problems in kinds.items():
         message = f"{kind}: {listed([one.subject for one in problems])} ({problems[0].detail})"
