@@ -23,6 +23,7 @@ from tests.console.world import (
     ODD_NAME,
     commit,
     leave_hanging,
+    order,
     running_shop,
     write,
 )
@@ -220,6 +221,31 @@ def test_odd_names_and_keys_work_in_links(tab):
     tab.open("tables/shop/spent")
     tab.page.get_by_role("link", name=ODD_NAME).click()
     expect(tab.page.locator(".value pre")).to_have_text(str(LARGE_NUMBER))
+
+
+def test_the_empty_key_is_looked_up(tab, cluster):
+    write(cluster, "orders", order("", 424_242))
+    tab.open("tables/shop/spent")
+    tab.page.get_by_role("link", name="empty", exact=True).click()
+    expect(tab.page.locator(".value pre")).to_have_text("424242")
+    tab.open("tables/shop/spent?tab=key")
+    tab.page.get_by_role("link", name="Look up the empty key").click()
+    expect(tab.page.locator(".value pre")).to_have_text("424242")
+
+
+def test_a_feed_that_cannot_resume_says_so_and_shows_no_old_row_as_a_change(tab):
+    """The worker answers an id of another changelog with a snapshot."""
+    tab.open("tables/shop/spent")
+    tab.shows(ODD_NAME)  # This row never changes again.
+    tab.page.route(
+        re.compile("/api/v1/table/changes"),
+        lambda route: route.continue_(url=f"{route.request.url}&last_id=00000000.0.0"),
+    )
+    tab.open("tables/shop/spent?tab=changes")
+    tab.shows("Following")
+    tab.shows("customer-")
+    assert ODD_NAME not in tab.page.locator("main").inner_text()
+    tab.shows("Some changes may be missing")
 
 
 def test_json_keeps_its_numbers_and_the_order_of_its_names(tab):

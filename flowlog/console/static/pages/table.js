@@ -47,7 +47,7 @@ const closedColumn = {
 };
 
 function keyColumn({ app, table }) {
-  const query = (row) => ({ tab: "key", key: row.key, key_base64: row.key_base64 });
+  const query = (row) => ({ tab: "key", key: row.key, key_base64: row.key_base64, empty_key: row.key === "" });
   return {
     title: "Key",
     cell: (row) =>
@@ -142,7 +142,8 @@ function Windows({ answer, query }) {
 
 function LookUp({ source, query, hasWindows }) {
   const key = query.key ? { key: query.key } : { key_base64: query.key_base64 };
-  const hasKey = Boolean(query.key || query.key_base64);
+  // A URL has no empty values, so the empty key has a parameter of its own. It is the API's default.
+  const hasKey = Boolean(query.key || query.key_base64 || query.empty_key);
   const found = useApi(
     hasKey ? "table/key" : null,
     { ...source, ...key, since: query.since },
@@ -156,7 +157,9 @@ function LookUp({ source, query, hasWindows }) {
           <p class="muted">
             Timestamp ${format.time(answer.timestamp, { exact: true })} · partition ${answer.partition}</p>`
     }`;
-  const nothing = (title) => html`<${Card}><${Empty} icon="search" title=${title} /><//>`;
+  const nothing = (title, more) => html`<${Card}><${Empty} icon="search" title=${title}>${more}<//><//>`;
+  const emptyKey = html`<${Link} to=${["tables", source.app, source.table]} query=${{ ...query, empty_key: true }}>
+    Look up the empty key<//>`;
   return html`<div class="row">
       <${Search} name="key" query=${query} label="Key" />
       ${
@@ -167,7 +170,7 @@ function LookUp({ source, query, hasWindows }) {
     </div>
     ${
       !hasKey
-        ? nothing("Type a key to look it up")
+        ? nothing("Type a key to look it up", emptyKey)
         : !found.isStale && found.error?.code === "NOT_FOUND"
           ? nothing(format.sentence(found.error.message))
           : html`<${Loaded} from=${found.isStale ? {} : found}>${show}<//>`
@@ -178,7 +181,8 @@ function LookUp({ source, query, hasWindows }) {
 function Changes({ source, hasWindows }) {
   const [isOn, setOn] = useState(true);
   const [rows, setRows] = useState([]);
-  const [pending] = useState({ texts: [], count: 0, timer: null });
+  const [hasGap, setGap] = useState(false);
+  const [pending] = useState({ texts: [], count: 0, timer: null, isSnapshot: false });
   function flush() {
     const fresh = pending.texts
       .splice(0)
@@ -188,8 +192,16 @@ function Changes({ source, hasWindows }) {
     setRows((old) => [...fresh.reverse(), ...old].slice(0, ROWS_SHOWN));
   }
   const feed = useFeed("table/changes", source, isOn, {
-    ready() {},
+    reset() {
+      // The feed cannot resume. Until `ready` it sends all rows, which are not changes.
+      pending.isSnapshot = true;
+      setGap(true);
+    },
+    ready() {
+      pending.isSnapshot = false;
+    },
     message(text) {
+      if (pending.isSnapshot) return;
       pending.texts.push(text);
       pending.timer ??= setTimeout(flush, 250);
     },
@@ -200,6 +212,11 @@ function Changes({ source, hasWindows }) {
   };
   return html`<${Card}>
     <${FeedBar} feed=${feed} isOn=${isOn} setOn=${setOn} note="the last ${ROWS_SHOWN} changes are kept" />
+    ${
+      hasGap &&
+      html`<${Notice} tone="warn">
+      Some changes may be missing: the feed could not go on where it had stopped. Rows has the current values.<//>`
+    }
     <${Table} rows=${rows} rowKey=${(row) => row.id} detail=${detail}
       columns=${[keyColumn(source), hasWindows && { ...windowColumn, optional: true }, changed, timeColumn]}
       empty=${html`<${Empty} icon="table-2" title="No changes yet">They appear here as the app commits them.<//>`} />
