@@ -97,6 +97,23 @@ def test_promtool_accepts_the_rules(tmp_path):
     promtool("check", "rules", str(tmp_path / "rules.yml"), text="")
 
 
+def test_a_lag_that_stays_unknown_raises_an_alert(tmp_path):
+    """`FlowlogGroupLagging` has no series to look at then. A leader change is no reason."""
+    series = [
+        {"series": f'flowlog_group_lag_unknown{{instance="{name}"}}', "values": values}
+        for name, values in {"stays": "2x20", "passes": "0x17 2x2", "known": "0x20"}.items()
+    ]
+    firing = {
+        "expr": 'count by (instance) (ALERTS{alertstate="firing"})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": '{instance="stays"}', "value": 1}],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    (tmp_path / "rules.yml").write_text(rules_file())
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    promtool("test", "rules", str(tmp_path / "test.yml"), text="")
+
+
 def test_alerts_fire_for_a_stopped_worker_and_a_dead_broker(tmp_path):
     (tmp_path / "shop.py").write_text(APP)
     with ExitStack() as stack:

@@ -138,6 +138,14 @@ ALERTS: Final = (
         "`flowlog groups describe` shows whether it has members. For an app, `flowlog app top` names the slow step.",
     ),
     Alert(
+        "FlowlogGroupLagUnknown",
+        "warning",
+        "10m",
+        "flowlog_group_lag_unknown > 0",
+        "{{ $labels.instance }} reports no lag for {{ $value }} pair(s) of group and topic.",
+        "No lag alert fires for them. Check `flowlog cluster health`, and that brokers may describe all topics. Above 10,000 pairs, delete unused groups.",
+    ),
+    Alert(
         "FlowlogRecordsDeletedUnread",
         "critical",
         "0m",
