@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final
 
@@ -18,6 +20,7 @@ from .watched_consumer import WatchedConsumer
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
 TIMEOUT_S: Final = 10.0
+LEAVE_WAIT_S: Final = 3.0
 POLL_INTERVAL_MS: Final = 300_000
 _DEFAULTS: Final = {
     "socket.timeout.ms": SILENT_BROKER_MS,
@@ -106,11 +109,29 @@ class ConnectorMember:
             log.debug("offsets of %s not committed: %s", self._topic, error.args[0].str())
 
     def close(self) -> None:
-        """Leave the group."""
+        """Leave the group, and only then close the consumer.
+
+        librdkafka's close runs the rebalance callbacks that are queued, but ends the group's handler
+        without waiting for them. One that is just then asking it waits for ever, and holds the GIL.
+        """
+        from confluent_kafka import KafkaException
+
+        with suppress(KafkaException):
+            self._leave()
         self.consumer.close()
 
-    def _on_assign(self, consumer: Any, partitions: Sequence[Any]) -> None:
-        consumer.assign([])
+    def _leave(self) -> None:
+        """librdkafka finishes a rebalance before it unsubscribes. Then it drops the member's id."""
+        self.consumer.unsubscribe()
+        end_s = time.monotonic() + LEAVE_WAIT_S
+        while time.monotonic() < end_s:
+            has_id, count = bool(self.consumer.memberid()), self.rebalance_count
+            self.consumer.consume(100, 0.01)
+            if not has_id and count == self.rebalance_count:
+                return
+
+    def _on_assign(self, _consumer: Any, partitions: Sequence[Any]) -> None:
+        self.read_from({})
         self.partitions = sorted(one.partition for one in partitions)
         self.rebalance_count += 1
 

@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -92,9 +92,11 @@ class WatchedConsumer:
             self._call = outer
 
     def close(self) -> None:
-        """Close the consumer, and stop watching."""
+        """Close the consumer, and stop watching. A rebalance callback may hang in it with the GIL."""
+        limit_s = PATIENCE_S + self._group_wait_s
         try:
-            self._run(PATIENCE_S + self._group_wait_s, self._consumer.close)
+            with closing(ExitTimer(limit_s, _LAST_WORDS, EXIT_CODE)) as timer, timer:
+                self._run(limit_s, self._consumer.close)
         finally:
             self._closed.set()
             self._thread.join()

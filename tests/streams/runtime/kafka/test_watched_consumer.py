@@ -28,6 +28,17 @@ def hang_with_gil(*_, **__):
 client = Mock()
 consumer = module.WatchedConsumer(client)
 """
+CONNECTOR_HANGS = """
+import confluent_kafka
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.kafka.connector_member import ConnectorMember
+
+confluent_kafka.Consumer = lambda _: client
+member = ConnectorMember(ClientSettings("127.0.0.1:1"), "group", "topic", "client")
+client.consume = lambda *_: client.subscribe.call_args.kwargs["on_assign"](client, [])
+client.assign = hang_with_gil
+member.poll(0.1)
+"""
 ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="needs POSIX timers")
 
 
@@ -47,6 +58,8 @@ def run(code):
             id="polls return nothing",
         ),
         pytest.param("client.pause = hang_with_gil; consumer.pause([])", marks=ON_LINUX),
+        pytest.param("client.close = hang_with_gil; consumer.close()", marks=ON_LINUX),
+        pytest.param(CONNECTOR_HANGS, marks=ON_LINUX, id="a connector's assignment"),
         pytest.param(
             "client.get_watermark_offsets = hang_with_gil; consumer.seen_ends([('in', 0)])",
             marks=ON_LINUX,
