@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import producing, read_committed
-from tests.e2e.streams_chaos.rounds import BROKER
+from tests.e2e.streams_chaos.rounds import BROKER, DEADLINE_S
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
@@ -49,8 +50,9 @@ def test_each_record_is_one_result_or_one_dead_letter_through_a_kill(tmp_path: P
     (tmp_path / "trap").touch()
     bad = {777: '{"n":777}', 20_001: '{"n":null}', 35_000: "{"}
 
-    def count(isolation: str = "read_committed") -> int:
-        return len(read_committed(bootstrap, "out", isolation=isolation))
+    def wait_for(count: int, what: str, isolation: str = "read_committed") -> None:
+        read = partial(read_committed, bootstrap, "out", isolation=isolation)
+        wait_until(lambda: len(read()) >= count, what=what, deadline_s=DEADLINE_S)
 
     def send(numbers: range) -> None:
         with producing(bootstrap) as producer:
@@ -65,13 +67,13 @@ def test_each_record_is_one_result_or_one_dead_letter_through_a_kill(tmp_path: P
         with closing(WorkerProcess(app, bootstrap, tmp_path, "worker", WORKER)) as worker:
             worker.start()
             send(range(20_000))
-            wait_until(lambda: count() >= 19_999, what="a commit")
+            wait_for(19_999, "a commit")
             send(range(20_000, 40_000))
-            wait_until(lambda: count("read_uncommitted") >= 22_000, what="an open transaction")
+            wait_for(22_000, "an open transaction", "read_uncommitted")
             worker.kill()
             (tmp_path / "trap").unlink()
             worker.start()
-            wait_until(lambda: count() >= 39_997, what="the results")
+            wait_for(39_997, "the results")
             worker.stop()
         results = read_committed(bootstrap, "out")
         written = read_committed(bootstrap, "out", isolation="read_uncommitted")
