@@ -20,6 +20,7 @@ from flowlog.backup.target import Target
 from flowlog.broker.embedded import Broker
 from flowlog.cli.main import main
 from flowlog.client.settings import ClientSettings
+from tests.e2e.waiting import ask_committed
 
 FEW_SHARDS = {
     "offsets.topic.num.partitions": "2",
@@ -63,7 +64,7 @@ def committed(bootstrap: str, group: str, topic: str) -> tuple[int, str | None]:
     """A group's offset in partition 0, and its metadata."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group})
     try:
-        [found] = consumer.committed([TopicPartition(topic, 0)], 30)
+        [found] = ask_committed(consumer, [TopicPartition(topic, 0)])
     finally:
         consumer.close()
     return found.offset, found.metadata

@@ -12,7 +12,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import wait_until
+from tests.e2e.waiting import ask_committed, wait_until
 
 KEYS = 20
 UPDATES = 4_000
@@ -139,7 +139,7 @@ def test_committed_offsets_are_compacted_and_kept(broker: BrokerProcess) -> None
 
     reader = ck.Consumer({"bootstrap.servers": broker.bootstrap, "group.id": "g"})
     try:
-        (committed,) = reader.committed([ck.TopicPartition("table", 0)], timeout=30)
+        (committed,) = ask_committed(reader, [ck.TopicPartition("table", 0)])
     finally:
         reader.close()
     assert committed.offset == 999

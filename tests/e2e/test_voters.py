@@ -24,7 +24,7 @@ from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.faults import METADATA
-from tests.e2e.waiting import wait_until
+from tests.e2e.waiting import ask_committed, wait_until
 
 pytestmark = pytest.mark.e2e
 JOIN = "controller.quorum.bootstrap.servers"
@@ -133,7 +133,7 @@ def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> No
             flowlog(first, "cluster", "reassign", "--copies", "3", "--apply")
             flowlog(second, "topics", "create", "later")
             with closing(Consumer({"bootstrap.servers": first.bootstrap, "group.id": "g"})) as one:
-                one.committed([TopicPartition("t", 0)], timeout=60)
+                ask_committed(one, [TopicPartition("t", 0)])
             with closing(ClusterAdmin(ClientSettings(bootstrap=first.bootstrap))) as admin:
                 factors = {one.topic: len(one.replicas) for one in admin.describe().partitions}
             assert factors == {"t": 3, "later": 3, "__consumer_offsets": 3}

@@ -5,10 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+
 from tests.e2e.clients.model import Incoming, Member, Partition
 
 DEADLINE_S = 30.0
 _TURN_S = 0.1
+_COORDINATOR_S = 60.0
+_COORDINATOR_IS_LATE = (
+    "NOT_COORDINATOR",
+    "COORDINATOR_NOT_AVAILABLE",
+    "COORDINATOR_LOAD_IN_PROGRESS",
+)
 
 
 def poll_until(
@@ -55,3 +63,15 @@ def shared_fairly(members: Iterable[Member], partitions: Iterable[Partition]) ->
     owned = [member.assignment() for member in members]
     total = [partition for assignment in owned for partition in assignment]
     return all(owned) and sorted(total) == sorted(partitions)
+
+
+def ask_committed(consumer: Consumer, partitions: list[TopicPartition]) -> list[TopicPartition]:
+    """`consumer.committed`, which by itself gives up on a coordinator that is still starting."""
+    deadline = time.monotonic() + _COORDINATOR_S
+    while True:
+        try:
+            return consumer.committed(partitions, timeout=_COORDINATOR_S)
+        except KafkaException as error:
+            if error.args[0].name() not in _COORDINATOR_IS_LATE or time.monotonic() > deadline:
+                raise
+        time.sleep(0.05)

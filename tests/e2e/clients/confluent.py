@@ -26,6 +26,7 @@ from tests.e2e.clients.model import (
     Sent,
 )
 from tests.e2e.clients.transactional import ConfluentTransactional
+from tests.e2e.waiting import ask_committed
 
 _TIMEOUT_S = 20.0
 
@@ -153,7 +154,7 @@ class ConfluentClient:
     def committed(self, group: str, topic: str) -> dict[int, int]:
         wanted = [ck.TopicPartition(topic, p) for p in self._partitions(topic)]
         with self._consumer(group) as consumer:
-            found = consumer.committed(wanted, timeout=_TIMEOUT_S)
+            found = ask_committed(consumer, wanted)
         return {p.partition: p.offset for p in found if p.offset >= 0}
 
     def topics(self) -> dict[str, int]:

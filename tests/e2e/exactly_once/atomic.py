@@ -30,6 +30,7 @@ from tests.e2e.exactly_once.checker import broken_promises
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.exactly_once.rounds import PROPERTIES
 from tests.e2e.kill.load import client_settings
+from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import NOT_YET, RawProducer
 
 R = TypeVar("R")
@@ -188,7 +189,7 @@ def _broken(authors: Sequence[Author], found: Mapping[int, Sequence[bytes]]) -> 
 def _committed_offset(author: Author) -> int:
     settings = {**client_settings(author.bootstrap), "group.id": author.group}
     with closing(ck.Consumer({**settings, "isolation.level": "read_committed"})) as consumer:
-        (position,) = consumer.committed([ck.TopicPartition(TOPIC, 0)], timeout=DEADLINE_S)
+        (position,) = ask_committed(consumer, [ck.TopicPartition(TOPIC, 0)])
     offset: int = position.offset
     return offset
 

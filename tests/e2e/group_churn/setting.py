@@ -16,6 +16,7 @@ from tests.e2e.group_churn.consumer_member import ConsumerMember
 from tests.e2e.group_churn.ledger import Ledger
 from tests.e2e.group_churn.member import Group
 from tests.e2e.group_churn.rounds import Churn, Churned, Kind
+from tests.e2e.waiting import ask_committed
 
 SESSION_TIMEOUT_S: Final = 3.0
 HEARTBEAT_S: Final = 0.5
@@ -74,5 +75,5 @@ def create_topic(bootstrap: str, topic: str, partition_count: int) -> None:
     admin = AdminClient(settings)
     admin.create_topics([NewTopic(topic, partition_count, 1)])[topic].result(30)
     consumer = ck.Consumer({**settings, "group.id": f"group-of-{topic}"})
-    consumer.committed([ck.TopicPartition(topic, 0)], 30)
+    ask_committed(consumer, [ck.TopicPartition(topic, 0)])
     consumer.close()

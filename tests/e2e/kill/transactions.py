@@ -22,6 +22,7 @@ from tests.e2e.exactly_once.checker import broken_promises
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.history import History
 from tests.e2e.kill.load import PARTITION_COUNT, client_settings, create_topic
+from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import NOT_YET, RawProducer
 
 DEADLINE_S: Final = 90.0
@@ -135,7 +136,7 @@ class Transactor:
         broken = broken_promises(self._committed, found)
         settings = {**client_settings(self._bootstrap), "group.id": self._name}
         with closing(ck.Consumer(settings)) as consumer:
-            [position] = consumer.committed([ck.TopicPartition(self._name, 0)], DEADLINE_S)
+            [position] = ask_committed(consumer, [ck.TopicPartition(self._name, 0)])
         if position.offset != self._offset:
             broken.append(f"the group is at {position.offset}, not at {self._offset}")
         self._history.complaints += [f"{self._name}: {line}" for line in broken]

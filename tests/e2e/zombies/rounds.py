@@ -13,6 +13,7 @@ from kio.schema.errors import ErrorCode
 
 from tests.e2e.exactly_once.checker import broken_promises
 from tests.e2e.exactly_once.reading import read_topic
+from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import RawProducer
 
 TOPIC: Final = "fenced"
@@ -134,7 +135,7 @@ class Round:
 
 def _committed_offset(settings: dict[str, Any]) -> int:
     with closing(ck.Consumer({**settings, "group.id": GROUP})) as consumer:
-        (position,) = consumer.committed([ck.TopicPartition(TOPIC, 0)], timeout=10)
+        (position,) = ask_committed(consumer, [ck.TopicPartition(TOPIC, 0)])
     offset: int = position.offset
     return offset
 
