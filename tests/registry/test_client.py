@@ -11,8 +11,9 @@ from flowlog.config.sections import HttpSettings
 from flowlog.ports import free_ports
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.schemas import Schema
+from flowlog.registry.waiting import without_blocking
 from flowlog.security.authority import Authority
-from flowlog.streams.connection.waiting import when_registry_answers
+from flowlog.streams.connection.line import Line
 from tests.registry.serving import Gate, serving
 
 INT = Schema('"int"')
@@ -91,10 +92,11 @@ def test_an_event_loop_runs_on_while_the_registry_is_away(gate, url):
     gate.response = PlainTextResponse("away", 503)
     registry = fl.Registry(url)
 
+    def ask():
+        return without_blocking(lambda: registry.schema(1))
+
     async def main():
-        calls = [
-            asyncio.create_task(when_registry_answers(lambda: registry.schema(1))) for _ in "ab"
-        ]
+        calls = [asyncio.create_task(Line().call(ask)) for _ in "ab"]
         while not gate.refused_count:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         gate.response = None

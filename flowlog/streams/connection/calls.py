@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from flowlog.errors import ConfigError
+from flowlog.registry.waiting import Pending, without_blocking
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.records import Headers
 from flowlog.streams.runtime.queries.texts import Time
@@ -25,7 +26,7 @@ from .kafka import KafkaConnection
 from .records import Record, Sent
 from .sending import encode_record, send_record
 from .sources import TableChanges, TopicRecords
-from .waiting import in_background, result_of, when_registry_answers
+from .waiting import in_background, result_of
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.queries.local import QueryService
@@ -46,12 +47,16 @@ async def send(
     headers: Headers | None,
 ) -> Sent:
     """See `Topic.send`."""
-    record = await when_registry_answers(
-        lambda: encode_record(topic, value, key, timestamp, headers)
-    )
-    for pinned in connection.starting_feeds():  # A feed gets what is sent after `subscribe()`.
-        await result_of(pinned)
-    return await result_of(send_record(connection, topic, record))
+    feeds = connection.starting_feeds()
+
+    def attempt() -> Future[Sent]:
+        record = without_blocking(lambda: encode_record(topic, value, key, timestamp, headers))
+        for pinned in feeds:  # A feed gets what is sent after `subscribe()`.
+            if not pinned.done():
+                raise Pending(pinned)
+        return send_record(connection, topic, record)
+
+    return await result_of(await connection.send_lines[topic.name].call(attempt))
 
 
 def subscribe(

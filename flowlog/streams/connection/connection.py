@@ -9,6 +9,7 @@ import os
 import threading
 import time
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import closing
@@ -24,6 +25,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .attached import not_connected_error
 from .following import POLL_S, Batch, Cursor, Follower, Offsets
+from .line import Line
 from .records import Sent
 from .waiting import in_background, new_future
 
@@ -49,6 +51,8 @@ class Connection(ABC):
         self._lock = threading.RLock()
         self.aggregates: dict[object, Any] = {}
         """See `commands_of`."""
+        self.send_lines = defaultdict[str, Line](Line)
+        """By topic, for async sends."""
         self._followers: set[Follower] = set()
         self._starting: set[Future[None]] = set()
 

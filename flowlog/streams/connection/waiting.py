@@ -12,8 +12,6 @@ from typing import Any, TypeVar
 
 import anyio.to_thread
 
-from flowlog.registry.waiting import Pending, without_blocking
-
 T = TypeVar("T")
 
 
@@ -66,15 +64,6 @@ def _wake(woken: asyncio.Future[None]) -> None:
 def _wake_from_thread(woken: asyncio.Future[None], _: object) -> None:
     with suppress(RuntimeError):  # The loop has closed.
         woken.get_loop().call_soon_threadsafe(_wake, woken)
-
-
-async def when_registry_answers(call: Callable[[], T]) -> T:
-    """Call a function that encodes or decodes. Its requests to the registry do not block the loop."""
-    while True:
-        try:
-            return without_blocking(call)
-        except Pending as pending:
-            await settled(pending.done)
 
 
 async def settled(future: Future[Any]) -> None:
