@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -419,11 +420,31 @@ def test_a_sink_starts_where_its_target_is(stored, committed, expected):
 
 @pytest.mark.parametrize(
     ("owns_topic", "stored", "text"),
-    [(False, {0: 9}, "starts at 10"), (False, {0: 21}, "ends at 20"), (True, {}, "starts at 10")],
+    [(False, {0: 9}, "starts at 10"), (False, {0: 21}, "ended at 20"), (True, {}, "starts at 10")],
 )
 def test_a_sink_refuses_to_leave_a_gap(owns_topic, stored, text):
     with pytest.raises(fl.io.ConnectorError, match=text):
         start_offset(_declared_sink(owns_topic=owns_topic), 0, stored, None, 10, 20)
+
+
+def test_a_target_that_was_ahead_of_its_topic_stays_refused_when_the_topic_grows(broker, tmp_path):
+    app, sink = fl.App("ahead", partitions=1), ListSink()
+    sales = app.topic("ahead-sales", value=Sale)
+    sales.to(sink)
+    sink.offsets = {0: 3}  # as after a restore of the cluster
+    sink.write = Mock(side_effect=fl.io.ConnectorError("it must not write"))
+
+    for _ in range(2):
+        with pytest.raises(FlowlogError, match="up to offset 3, but it ended at 0"):
+            app.run(broker.bootstrap, state_dir=str(tmp_path), http=None)
+        with app.connect(broker.bootstrap) as client:
+            for cents in range(4):
+                client.send(sales, Sale("a", cents))
+
+    del sink.write
+    sink.offsets = {}
+    with running(app, broker, tmp_path):
+        wait_until(lambda: len(sink.rows) == 8, what="written anew")
 
 
 def test_a_sink_refuses_a_gap_before_its_first_write_to_a_partition():

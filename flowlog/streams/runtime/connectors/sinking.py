@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
-from flowlog.client.offsets import Partition, offset_ranges
+from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
 from flowlog.client.topics import ids_differ, request_deletion, topic_ids
 from flowlog.streams.connectors.protocols import (
     BadRow,
@@ -37,6 +37,8 @@ TRIM_S: Final = 60.0
 _MESSAGE_BYTES: Final = 300
 _OF_TOPIC: Final = "topic "
 """With the topic's id after it, the metadata of a commit for a target that keeps no offsets."""
+_AHEAD: Final = "ahead "
+"""With the target's offset after it, the metadata of a commit at the end of a shorter topic."""
 
 
 def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
@@ -65,6 +67,7 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
         stored = writer.stored_offsets()
         # Later than the target's offsets, which another worker may have moved until now.
         ranges = offset_ranges(turn.cluster, list(ranges))
+        _note_ahead(member, stored or {}, ranges)
         starts = {
             part.number: start_offset(
                 sink, part.number, stored, committed.get(part.number), one.start, one.end
@@ -83,6 +86,19 @@ def _is_stale(committed: Committed, topic_id: str) -> bool:
     """Whether it is for an earlier topic of this name, and came after that topic's deletion."""
     _, found, of_id = (committed.metadata or "").partition(_OF_TOPIC)
     return bool(found) and ids_differ(of_id, topic_id)
+
+
+def _note_ahead(
+    member: ConnectorMember, stored: Mapping[int, int], ranges: Mapping[Partition, OffsetRange]
+) -> None:
+    """Remember where the target is ahead of the topic. Once the topic has grown, nothing shows that."""
+    marks = [
+        Committed(part.topic, part.number, one.end, f"{_AHEAD}{stored[part.number]}")
+        for part, one in ranges.items()
+        if stored.get(part.number, 0) > one.end
+    ]
+    if marks:
+        member.commit(marks)
 
 
 def start_offset(
@@ -112,6 +128,8 @@ def start_offset(
         offset = committed.offset
     else:
         offset = stored[partition]
+        if committed is not None and committed.metadata == f"{_AHEAD}{offset}":
+            log_end = min(log_end, committed.offset)
     if offset < log_start:
         raise ConnectorError(
             f"sink {sink.name} needs {where} from offset {offset}, but it starts at {log_start}",
@@ -120,9 +138,9 @@ def start_offset(
         )
     if offset > log_end:
         raise ConnectorError(
-            f"sink {sink.name} has written {where} up to offset {offset}, but it ends at {log_end}",
-            hint="the cluster has lost records, or was restored. To write the topic from its start,"
-            " give the sink a new name=",
+            f"sink {sink.name} has written {where} up to offset {offset}, but it ended at {log_end}",
+            hint="the cluster has lost records, or was restored. Restore the target to an earlier time,"
+            " or give the sink a new name= to write the topic from its start",
         )
     return offset
 
