@@ -24,6 +24,10 @@ Place = tuple[str, str]
 """A schema and a name in DuckDB. An app is a schema."""
 
 _PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_NEEDS_WORKER: Final = (
+    "SHOW TABLES lists them; the tables of an app need a running worker, and with ACLs"
+    " Describe on its group and its input topics"
+)
 _DOTTED: Final = re.compile(r'"([\w-]*\.[\w.-]*)"')
 
 
@@ -176,12 +180,13 @@ class Catalog:
             for one, problem in self._apps[1].items()
             if app is None or one.lower() == app.lower()
         ][:1]
+        running = {*self._apps[1], *(one for one, _ in self._workers)}
+        if app is not None and app.lower() not in map(str.lower, running):
+            hints.append(_NEEDS_WORKER)
         return FlowlogError(
             f"there is no topic or table {name!r}",
             code="SQL_ERROR",
-            hint="; ".join(reversed(hints))
-            or "SHOW TABLES lists them; the tables of an app need a running worker, and with ACLs"
-            " Describe on its group and its input topics",
+            hint="; ".join(reversed(hints)) or _NEEDS_WORKER,
         )
 
 

@@ -90,6 +90,7 @@ def test_a_column_that_the_plan_missed_is_read_after_all(ask, monkeypatch):
     ("text", "message", "hint"),
     [
         ("from clcks", "no topic or table 'clcks'", "did you mean clicks?"),
+        ("from click.s", "no topic or table 'click.s'", "need a running worker"),
         ("select\npgae from clicks", "no column 'pgae' (line 2", "did you mean page?"),
         ("select summ(n) from clicks", "summ does not exist", 'did you mean "sum"?'),
         ("from page-titles", "syntax error", 'needs double quotes: "page-titles"'),
