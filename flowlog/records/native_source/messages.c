@@ -70,13 +70,14 @@ static bool has_suffix(PyObject *object, const char *suffix, Py_ssize_t suffix_s
 }
 
 PyObject *take_suffixed(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *messages, *tag, *out;
-    Py_ssize_t at, suffix_size;
-    const char *suffix;
+    PyObject *messages, *suffix_bytes, *tag, *out;
+    Py_ssize_t at;
     long long time_ms;
-    if (!PyArg_ParseTuple(args, "O!ny#LOO!", &PyList_Type, &messages, &at, &suffix, &suffix_size,
+    if (!PyArg_ParseTuple(args, "O!nSLOO!", &PyList_Type, &messages, &at, &suffix_bytes,
                           &time_ms, &tag, &PyList_Type, &out))
         return NULL;
+    const char *suffix = PyBytes_AsString(suffix_bytes);
+    Py_ssize_t suffix_size = PyBytes_Size(suffix_bytes);
     for (; at < PyList_Size(messages); at++) {
         PyObject *object = PyList_GetItem(messages, at);
         if (object == NULL) return NULL;
