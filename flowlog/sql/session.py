@@ -7,7 +7,7 @@ import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeVar
@@ -63,6 +63,17 @@ class Result:
         yield from self.rest or ()
 
 
+@contextmanager
+def _keeping_ctrl_c() -> Iterator[None]:
+    """In the main thread, DuckDB replaces a KeyboardInterrupt with a RuntimeError."""
+    try:
+        yield
+    except RuntimeError as error:
+        if str(error) == "Query interrupted":
+            raise KeyboardInterrupt from None
+        raise
+
+
 class Session:
     """Runs one statement at a time. Views, macros and settings last until `stack` is closed."""
 
@@ -89,14 +100,16 @@ class Session:
             folder = tempfile.TemporaryDirectory(prefix="flowlog-sql-")
             config["temp_directory"] = stack.enter_context(folder)
         self.connection = stack.enter_context(duckdb.connect(config=config))
-        self.connection.execute(
-            "set TimeZone = 'UTC'; set python_enable_replacements = false;"
-            " set enable_progress_bar = false"
-        )
+        with _keeping_ctrl_c():
+            self.connection.execute(
+                "set TimeZone = 'UTC'; set python_enable_replacements = false;"
+                " set enable_progress_bar = false"
+            )
         if is_locked:
             self.connection.execute(lockdown.SETTINGS)
         self._thread = stack.enter_context(ThreadPoolExecutor(1, "flowlog-sql"))
 
+    @_keeping_ctrl_c()
     def split(self, text: str) -> list[str]:
         """The statements in a text. Raises SQL_ERROR."""
         try:
@@ -118,7 +131,7 @@ class Session:
         """`text` is one statement. Raises SQL_REFUSED."""
         if self._is_locked:
             lockdown.check_query(self.connection, text)
-        with ExitStack() as stack:
+        with _keeping_ctrl_c(), ExitStack() as stack:
             watch = Watch(self._check)
             catalog = Catalog(self.cluster, self._decoding, self._schemas, stack, watch)
             yield Query(self, text, catalog, watch)
@@ -129,12 +142,22 @@ class Session:
 
     def call(self, work: Callable[[], T]) -> T:
         """Let DuckDB work in another thread, so that Ctrl-C is noticed at once and stops it."""
-        future = self._thread.submit(work)
+        future = Future[T]()  # Our own: Ctrl-C may come before `submit` returns one.
+
+        def run() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(work())
+                except BaseException as error:
+                    future.set_exception(error)
+
         try:
+            self._thread.submit(run)
             while not wait([future], 0.1).done:  # A signal that another thread gets wakes nobody.
                 pass
         except BaseException:
             self._stopping.set()
+            future.cancel()
             while not future.done():
                 self.connection.interrupt()
                 wait([future], 0.02)
@@ -144,14 +167,21 @@ class Session:
     @contextmanager
     def transaction(self, views: Views) -> Iterator[None]:
         """At its end the scans are closed, and what is not committed is rolled back."""
+        self._roll_back()  # Ctrl-C may have cut the last one's end short.
         self.connection.begin()
         try:
             yield
         finally:
             self._stopping.set()
             views.close()
-            with suppress(duckdb.TransactionException):
+            self._roll_back()
+
+    def _roll_back(self) -> None:
+        """There may be no transaction. After Ctrl-C, the connection may even be closed."""
+        try:
+            with suppress(duckdb.TransactionException, duckdb.ConnectionException):
                 self.connection.rollback()
+        finally:
             self._stopping.clear()
 
 

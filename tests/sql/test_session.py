@@ -147,6 +147,38 @@ def test_the_session_goes_on_after_a_result_that_was_not_read_to_its_end(ask, mo
     assert ask("select count(*) from clicks") == [(100,)]
 
 
+@pytest.mark.parametrize(
+    ("text", "kind"), [("Query interrupted", KeyboardInterrupt), ("other", RuntimeError)]
+)
+def test_duckdbs_error_for_ctrl_c_is_an_interrupt_again(ask, text, kind):
+    """DuckDB raises it if the signal comes during a call in the main thread, such as a rollback."""
+    with pytest.raises(kind), ask.session.query("select 1"):
+        raise RuntimeError(text)
+
+
+def test_a_statement_ends_the_transaction_that_an_interrupted_one_has_left(ask):
+    ask.session.connection.begin()
+    assert ask("select count(*) from clicks") == [(100,)]
+
+
+def test_ctrl_c_stops_work_that_has_only_just_been_handed_over(ask, monkeypatch):
+    pool, has_begun, ended = ask.session._thread, threading.Event(), []
+
+    def work():
+        has_begun.set()
+        ended.append(ask.session._stopping.wait(30))
+
+    def submit(run, submit=pool.submit):
+        submit(run)
+        assert has_begun.wait(30)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(pool, "submit", submit)
+    with pytest.raises(KeyboardInterrupt):
+        ask.session.call(work)
+    assert ended == [True]
+
+
 def test_the_session_goes_on_after_ctrl_c(ask):
     def interrupt(query):
         wait_until(lambda: query.watch.read_count)
