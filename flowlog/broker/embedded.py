@@ -86,13 +86,13 @@ class Broker:
             FlowlogError: the address cannot be used, or the broker is already running.
             OSError: the data folder cannot be used.
         """
-        thread = self._start_thread()
+        thread = self._new_thread()
         try:
+            thread.start()
             self._bootstrap = thread.serves.result()
         except BaseException:  # also Ctrl-C while it starts
             self._thread = None
-            thread.request_stop()
-            thread.join()
+            thread.stop()
             raise
         return self
 
@@ -103,8 +103,7 @@ class Broker:
         """
         thread, self._thread = self._thread, None
         if thread is not None:
-            thread.request_stop()
-            thread.join()
+            thread.stop()
             thread.ended.result()
 
     def __enter__(self) -> Self:
@@ -119,7 +118,8 @@ class Broker:
         self.close()
 
     async def __aenter__(self) -> Self:
-        thread = self._start_thread()
+        thread = self._new_thread()
+        thread.start()
         try:
             self._bootstrap = await asyncio.wrap_future(thread.serves)
         except BaseException:
@@ -137,11 +137,10 @@ class Broker:
         if ended is not None:
             ended.result()
 
-    def _start_thread(self) -> _BrokerThread:
+    def _new_thread(self) -> _BrokerThread:
         if self._thread is not None:
             raise FlowlogError("the broker is already running", code="ALREADY_STARTED")
         self._thread = thread = _BrokerThread(self._properties, self._data_dir, self._http)
-        thread.start()
         return thread
 
     async def _aclose(self) -> Future[None] | None:
@@ -178,18 +177,32 @@ class _BrokerThread(threading.Thread):
             future.set_running_or_notify_cancel()  # so a cancelled waiter cannot cancel them
         self._properties = properties
         self._data_dir = data_dir
-        self._loop = asyncio.new_event_loop()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """It is made in this thread, where Ctrl-C cannot leave it half built."""
+        self._is_stopping = False
         self._stop_requested = asyncio.Event()
 
     def request_stop(self) -> None:
         """Request a stop, from any thread. A starting broker finishes starting first."""
-        with suppress(RuntimeError):  # It has ended, and closed its event loop.
-            self._loop.call_soon_threadsafe(self._stop_requested.set)
+        self._is_stopping = True
+        if self._loop is not None:
+            with suppress(RuntimeError):  # It has ended, and closed its event loop.
+                self._loop.call_soon_threadsafe(self._stop_requested.set)
+
+    def stop(self) -> None:
+        """Request a stop, and wait for the end."""
+        self.request_stop()
+        if self.is_alive():
+            self.ended.exception()  # Ctrl-C in `join` may mark a running thread as ended.
+            self.join()
 
     def run(self) -> None:
         _running.add(self)
         try:
-            self._run()
+            if self._is_stopping:  # Ctrl-C came in `start`, so maybe nobody waits for this thread.
+                self.ended.set_result(None)
+            else:
+                self._run()
         finally:
             _running.discard(self)
 
@@ -197,8 +210,9 @@ class _BrokerThread(threading.Thread):
         try:
             with (
                 data_folder(self._data_dir) as folder,
-                asyncio.Runner(loop_factory=lambda: self._loop) as runner,
+                asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner,
             ):
+                self._loop = runner.get_loop()
                 runner.run(self._serve(str(folder)))
         except BaseException as error:
             cause = first_cause(error)
@@ -224,7 +238,8 @@ class _BrokerThread(threading.Thread):
                 port.watch(server)
                 self.http_url = port.url
             self.serves.set_result(server.bootstrap)
-            await self._stop_requested.wait()
+            if not self._is_stopping:
+                await self._stop_requested.wait()
             # When its server closes, asyncio leaks sockets that it has accepted but not yet set up
             # (gh-109564 in CPython). These loop iterations let it finish setting them up.
             for _ in range(ACCEPTING_TURNS):
@@ -234,8 +249,7 @@ class _BrokerThread(threading.Thread):
 def _close_at_exit() -> None:
     """Close the brokers that the program left running."""
     for thread in tuple(_running):
-        thread.request_stop()
-        thread.join()
+        thread.stop()
 
 
 # `atexit` comes too late: pools of threads, which closing the logs needs, are shut down before.
