@@ -178,7 +178,7 @@ class _BrokerThread(threading.Thread):
         self._properties = properties
         self._data_dir = data_dir
         self._loop: asyncio.AbstractEventLoop | None = None
-        """It is made in this thread, where Ctrl-C cannot leave it half built."""
+        """Made in the broker's thread, where Ctrl-C cannot leave it half built."""
         self._is_stopping = False
         self._stop_requested = asyncio.Event()
 
@@ -193,7 +193,7 @@ class _BrokerThread(threading.Thread):
         """Request a stop, and wait for the end."""
         self.request_stop()
         if self.is_alive():
-            self.ended.exception()  # Ctrl-C in `join` may mark a running thread as ended.
+            self.ended.exception()  # Wait here: Ctrl-C in `join` marks a live thread as ended.
             self.join()
 
     def run(self) -> None:

@@ -144,7 +144,7 @@ class Registry:
         return found
 
     def _in_background(self, key: Hashable, ask: Callable[[], T]) -> T:
-        """Raises `Pending` until the answer is there. Callers share a request, and so keep their order."""
+        """Raises `Pending` until the answer is there. Callers share a request."""
         new: Future[T] = Future()
         future: Future[T] = self._pending.setdefault(key, new)
 

@@ -74,4 +74,4 @@ def ask_committed(consumer: Consumer, partitions: list[TopicPartition]) -> list[
         except KafkaException as error:
             if error.args[0].name() not in _COORDINATOR_IS_LATE or time.monotonic() > deadline:
                 raise
-        time.sleep(0.05)
+        time.sleep(0.05)  # Clients are not notified when a coordinator is ready.

@@ -20,14 +20,14 @@ T = TypeVar("T")
 
 
 class Line:
-    """Tasks wake in no fixed order. So the first that wakes makes all the calls that wait."""
+    """A queue of calls. Tasks wake in no fixed order, so the first to wake runs all that wait."""
 
     def __init__(self) -> None:
         self._waiting = OrderedDict[Future[Any], Callable[[], Any]]()
         self._lock = threading.Lock()
 
     async def call(self, attempt: Callable[[], T]) -> T:
-        """Call it after the earlier ones, and again each time that it raises `Pending`."""
+        """Run `attempt` after the earlier calls, and again each time that it raises `Pending`."""
         if not self._waiting:
             with suppress(Pending):
                 return attempt()

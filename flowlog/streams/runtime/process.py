@@ -60,7 +60,7 @@ class _SignalEvent(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         end_s = math.inf if timeout is None else time.monotonic() + timeout
         while not self.is_set() and (left_s := end_s - time.monotonic()) > 0:
-            time.sleep(min(left_s, SIGNAL_CHECK_S))
+            time.sleep(min(left_s, SIGNAL_CHECK_S))  # A blocking wait could miss the signal.
         return self.is_set()
 
 

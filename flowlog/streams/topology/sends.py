@@ -1,6 +1,7 @@
 """Finds the topics that a function writes with `ctx.send` and `ctx.execute`, by reading its source.
 
-`flowlog topology` shows them, and `app.caught_up` follows them.
+`flowlog topology` shows them, `app.caught_up` follows them, and a dead letter notes whether its
+step may send commands.
 """
 
 from __future__ import annotations
