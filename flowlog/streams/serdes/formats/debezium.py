@@ -30,13 +30,8 @@ SCHEMAS_MAX: Final = 100
 _OWN_EVENT: Final = b'{"op":"c","source":{"connector":"flowlog"},"before":null,"after":'
 """What flowlog writes. The row follows as plain JSON."""
 _parts: Final = partial(msgspec.json.decode, type=dict[str, msgspec.Raw])
-_KEY_ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
+_key_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 """A decimal is a number: the text "1234" would be read as base64."""
-
-
-def _key_json(key: dict[str, Any]) -> bytes:
-    """Codecs are pickled for worker processes. They may refer to a function, but not to an encoder."""
-    return _KEY_ENCODER.encode(key)
 
 
 def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
