@@ -29,7 +29,7 @@ from benchmarks.servers import (
     cpu_seconds,
     resident_mb,
 )
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 KAFKA_CONTROLLER_OFFSET = 10_001
 """The script's controller listens on its PORT plus this."""

@@ -22,7 +22,7 @@ from benchmarks.loads.topics import fresh_topic
 from benchmarks.metrics import add_lagging_topics
 from benchmarks.raw_loads import produce_singles
 from benchmarks.servers import FlowlogServer
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 REFRESH_S = 2.0
 LIST_PAUSE_S = 0.1

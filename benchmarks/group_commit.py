@@ -31,7 +31,7 @@ from benchmarks.servers import (
     resident_mb,
 )
 from benchmarks.wire import record_batch
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 ALONE, TOGETHER = 1, 50
 EXTRA_MS = 2

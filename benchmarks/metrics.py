@@ -20,11 +20,11 @@ from benchmarks.loads.topics import create_topics, fresh_topic
 from benchmarks.measured import Measured
 from benchmarks.raw_loads import produce_batches, produce_singles
 from benchmarks.servers import FlowlogServer
+from flowlog.base.ports import free_port
 from flowlog.client.cluster import Cluster
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_port
 
 SCRAPE_S = 15.0
 Load = Callable[[int, str, float], Measured]

@@ -30,7 +30,7 @@ from benchmarks.servers import (
     cpu_seconds,
     resident_mb,
 )
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 TOPIC_PARTITIONS: Final = 50
 SEGMENT_BYTES: Final = 2**30

@@ -13,7 +13,7 @@ from typing import Final
 from confluent_kafka import admin as kafka_admin
 
 from benchmarks.servers import Server
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 from flowlog.security.authority import Authority
 
 USER, PASSWORD = "bench", "bench-secret"

@@ -25,7 +25,7 @@ from benchmarks.loads.topics import fresh_topic
 from benchmarks.measured import Measured
 from benchmarks.raw_loads import produce_batches
 from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, Server, resident_mb
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 READ_BYTES = 65536
 READ_EVERY_S = 0.1

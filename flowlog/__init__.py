@@ -148,7 +148,7 @@ def __getattr__(name: str) -> Any:
         return import_module(f"flowlog.{name}")
     if name not in _HOMES:
         raise AttributeError(f"module 'flowlog' has no attribute {name!r}")
-    from flowlog.platforms import naming_platform
+    from flowlog.base.platforms import naming_platform
 
     with naming_platform():
         value = getattr(import_module(f"flowlog.{_HOMES[name]}"), name)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from flowlog.extras import require
+from flowlog.base.extras import require
 
 if TYPE_CHECKING:
     from opentelemetry.context import Context

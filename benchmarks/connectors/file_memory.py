@@ -43,7 +43,7 @@ def _sales(count: int) -> Iterator[tuple[int, str, float, str]]:
 def write(path: Path, count: int) -> None:
     """A file of so many rows, in the format of its name."""
     if path.suffix == ".parquet":
-        from flowlog.extras import require
+        from flowlog.base.extras import require
 
         arrow = require("pyarrow", extra="parquet", needed_by="this benchmark")
         parquet = require("pyarrow.parquet", extra="parquet", needed_by="this benchmark")

@@ -20,7 +20,7 @@ from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Baseline, F
 from benchmarks.streams.inputs import Inputs
 from benchmarks.streams.restore import restore
 from benchmarks.streams.results import Results
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 _QUICK_EVENTS = 2_000
 

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from uuid import UUID
 
-from flowlog.lazy import LazyModule
+from flowlog.base.lazy import LazyModule
 
 from .spec import Assignment, GroupSpec, Partition, kept, subscribers
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 
 from .folder import Folder
 from .store import Store

@@ -16,6 +16,8 @@ from typing import Final
 
 import anyio
 
+from flowlog.base.clock import SystemClock
+from flowlog.base.text_files import data_path
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
@@ -39,11 +41,9 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.unfinished_restore import RESTORE_UNFINISHED
 from flowlog.broker.transactions.requests import Filters
-from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError, KafkaError
 from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC
 from flowlog.records.builder import seal
-from flowlog.text_files import data_path
 
 from .cut import image_of
 from .folder import open_private, sync_folder, try_lock

@@ -30,6 +30,7 @@ from contextlib import suppress
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from flowlog.base.logs import RARELY
 from flowlog.broker import long_requests
 from flowlog.broker.backup_holds import WRITES
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
@@ -42,7 +43,6 @@ from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLE
 from flowlog.broker.small_produces import SMALL_BYTES_MAX, ProduceGroup, SmallProduces, Spawn
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.records.batch import Buffer
 from flowlog.wire.framing import (
     SIZE_BYTES,

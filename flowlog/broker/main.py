@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from flowlog.base.logs import say
 from flowlog.broker.cluster.joining import as_only_voter
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import PLAINTEXT, ListenerConfig
@@ -23,7 +24,6 @@ from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause
-from flowlog.logs import say
 
 if TYPE_CHECKING:
     from flowlog.broker.metrics.http_port import HttpPort

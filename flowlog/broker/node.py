@@ -17,6 +17,7 @@ from uuid import uuid4
 import anyio.to_thread
 from msgspec import structs
 
+from flowlog.base.clock import Clock, ExpiryTime
 from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide_restored_topics
@@ -87,7 +88,6 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.reserve import FREE_BYTES_MIN, Reserve
-from flowlog.clock import Clock, ExpiryTime
 from flowlog.errors import ConfigError, FlowlogError, StorageError
 
 if TYPE_CHECKING:

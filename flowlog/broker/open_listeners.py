@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from anyio.abc import TaskGroup
 
+from flowlog.base.clock import Clock
 from flowlog.broker import descriptors
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import PLAINTEXT, ListenerConfig
@@ -20,7 +21,6 @@ from flowlog.broker.controller.control_records import VoterEndpoint
 from flowlog.broker.controller.records import BrokerEndpoint
 from flowlog.broker.listener import Accepted, Listener
 from flowlog.broker.peers import Address, Dialer
-from flowlog.clock import Clock
 from flowlog.errors import ConfigError, FlowlogError
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.wire import codec
 from flowlog.wire.framing import API_VERSIONS_KEY, SIZE_BYTES
 from flowlog.wire.primitives import Buffer, ProtocolError

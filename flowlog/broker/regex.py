@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
-from flowlog.lazy import LazyModule
+from flowlog.base.lazy import LazyModule
 
 re2 = LazyModule("re2")
 

@@ -21,6 +21,8 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from flowlog.base.clock import Clock, SystemClock
+from flowlog.base.logs import RARELY
 from flowlog.broker.admin.features import FeatureAdmin
 from flowlog.broker.admin.quotas import QuotaAdmin
 from flowlog.broker.admin.topics import TopicAdmin
@@ -53,8 +55,6 @@ from flowlog.broker.security.scram_users import decide_initial_users, read_initi
 from flowlog.broker.small_produces import SmallProduces
 from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.files.file_system import FileSystem
-from flowlog.clock import Clock, SystemClock
-from flowlog.logs import RARELY
 
 from .acls.authorizer import Authorizer
 from .apis import load_apis

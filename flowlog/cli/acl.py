@@ -25,8 +25,8 @@ from flowlog.acls import (
     canonical_host,
     title,
 )
+from flowlog.base.logs import escaped
 from flowlog.errors import FlowlogError
-from flowlog.logs import escaped
 
 from . import options
 from .apps import is_code, load_app

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
+from flowlog.base.text_files import data_path
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import data_path
 
 from . import options
 from .app_rebuild import rebuild_command, warn_of_deleted_records
@@ -152,8 +152,8 @@ def reset_command(
     Its workers must have stopped. Its offsets, changelogs and repartition topics are deleted. Topics
     that it writes output to are kept, and its results are written to them again.
     """
+    from flowlog.base.clock import SystemClock
     from flowlog.client.positions import Anchor, parse_position
-    from flowlog.clock import SystemClock
     from flowlog.streams.errors import StateError
     from flowlog.streams.runtime.admin.inventory import take_inventory
     from flowlog.streams.runtime.admin.letters import AppLetters
@@ -321,10 +321,10 @@ def input_rows(
     cluster: Any, name: str, topology: Topology | None, on_note: Callable[[str], None]
 ) -> list[dict[str, Any]]:
     """A row for each topic that the app reads. `on_note` gets the limits of their lag in seconds."""
+    from flowlog.base.clock import SystemClock
     from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
     from flowlog.client.group_offsets import group_lag, lag_notes, partition_lags
     from flowlog.client.offsets import partitions_of
-    from flowlog.clock import SystemClock
 
     numbers = {
         source.topic.name: sub_topology.number

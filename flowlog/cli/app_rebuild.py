@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flowlog.base.text_files import data_path
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import data_path
 from flowlog.web.server import parse_http
 
 from . import options

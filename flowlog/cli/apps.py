@@ -13,8 +13,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from flowlog.base.text_files import user_path
 from flowlog.errors import FlowlogError
-from flowlog.text_files import user_path
 
 NOT_FOUND: Final = "APP_NOT_FOUND"
 FAILED: Final = "APP_FAILED"

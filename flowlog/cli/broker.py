@@ -13,6 +13,9 @@ from typing import Final
 
 import click
 
+from flowlog.base.logs import say
+from flowlog.base.ports import is_loopback
+from flowlog.base.text_files import EncodingError, read_text
 from flowlog.cli.processes import children
 from flowlog.config.file import (
     FILE_MAX_BYTES,
@@ -23,9 +26,6 @@ from flowlog.config.file import (
     prefixed_variables,
 )
 from flowlog.errors import ConfigError
-from flowlog.logs import say
-from flowlog.ports import is_loopback
-from flowlog.text_files import EncodingError, read_text
 
 from . import options
 from .commands import ProcessCommand

@@ -29,6 +29,8 @@ from starlette.responses import JSONResponse, PlainTextResponse, RedirectRespons
 from starlette.routing import BaseRoute, Mount, Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from flowlog.base.logs import configure_logging
+from flowlog.base.ports import is_loopback
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
 from flowlog.client.cluster import Cluster
@@ -36,8 +38,6 @@ from flowlog.client.resolving import resolve_settings
 from flowlog.config.file import FILE_NAME, PROFILE_VARIABLE
 from flowlog.console.mount import MountedConsole, chosen_mode
 from flowlog.errors import ConfigError
-from flowlog.logs import configure_logging
-from flowlog.ports import is_loopback
 from flowlog.registry.server.routes import RegistryApp
 from flowlog.registry.server.store import Store
 from flowlog.web.metrics import metrics_route

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from flowlog.clock import SystemClock
+from flowlog.base.clock import SystemClock
+from flowlog.base.text_values import parse_size
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_values import parse_size
 
 from . import cluster_recover, options
 from .commands import Group, confirm

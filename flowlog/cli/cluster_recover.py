@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from flowlog.clock import SystemClock
+from flowlog.base.clock import SystemClock
+from flowlog.base.text_files import data_path
 from flowlog.errors import ConfigError
-from flowlog.text_files import data_path
 
 from . import options
 from .commands import LocalCommand, confirm

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from flowlog.logs import say
+from flowlog.base.logs import say
 
 from . import options
 from .exits import ExitCode

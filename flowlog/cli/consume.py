@@ -234,8 +234,8 @@ def warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partiti
 
 
 def _position(text: str) -> Position:
+    from flowlog.base.clock import SystemClock
     from flowlog.client.positions import parse_position
-    from flowlog.clock import SystemClock
 
     return parse_position(text, now_ms=SystemClock().now_ms())
 

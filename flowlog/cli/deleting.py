@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from flowlog.text_values import format_time
+from flowlog.base.text_values import format_time
 
 from .text import plural
 

@@ -11,11 +11,11 @@ from typing import IO
 
 import click
 
+from flowlog.base.logs import text_lines
 from flowlog.cli.processes.children import ChildExited
 from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.console.mount import chosen_mode
 from flowlog.errors import FlowlogError
-from flowlog.logs import text_lines
 
 from . import options
 from .commands import ProcessCommand

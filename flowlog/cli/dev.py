@@ -14,6 +14,8 @@ from typing import Final
 import click
 
 import flowlog
+from flowlog.base.logs import relay, say
+from flowlog.base.ports import free_port
 from flowlog.cli.processes.children import (
     ChildExited,
     ChildLine,
@@ -28,8 +30,6 @@ from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.console.mount import chosen_mode
 from flowlog.errors import FlowlogError
-from flowlog.logs import relay, say
-from flowlog.ports import free_port
 from flowlog.web.server import WebServer, listen, parse_http
 
 from . import options

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flowlog.base.text_values import format_time
 from flowlog.errors import FlowlogError
-from flowlog.text_values import format_time
 
 from . import options
 from .app import resolve_app

@@ -9,8 +9,8 @@ import traceback
 from enum import IntEnum
 from typing import Final, TextIO
 
+from flowlog.base.logs import escaped, is_json, say, shortened
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.logs import escaped, is_json, say, shortened
 
 MESSAGE_MAX: Final = 2_000  # characters
 _SELF_EXPLAINING: Final = ("USAGE", "CONFIG", "CONFIRMATION_NEEDED", "ERROR")
@@ -66,7 +66,7 @@ def error_lines(error: BaseException) -> list[str]:
         return _lines(error.code, str(error), error.hint, error.try_command)
     if isinstance(error, OSError):
         return _lines("OS_ERROR", _os_reason(error), "", "")
-    from flowlog.platforms import SUPPORTED, unsupported_reason
+    from flowlog.base.platforms import SUPPORTED, unsupported_reason
 
     if reason := unsupported_reason():
         message = f"{reason} ({type(error).__name__}: {error})"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from flowlog.text_files import user_path
+from flowlog.base.text_files import user_path
 
 from . import options
 from .consume import read_bounds, sigterm_as_ctrl_c, warn_of_open_transactions

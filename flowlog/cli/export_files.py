@@ -20,8 +20,8 @@ from uuid import uuid4
 
 import msgspec
 
+from flowlog.base.extras import require
 from flowlog.errors import FlowlogError
-from flowlog.extras import require
 
 from .export_rows import NULL, Row, cell_text
 from .output import without_formula

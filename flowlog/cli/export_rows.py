@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flowlog.text_values import format_time
+from flowlog.base.text_values import format_time
 
 from . import exact_json
 from .text import bytes_as_text

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flowlog.clock import SystemClock
+from flowlog.base.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError
 
 from . import options

@@ -14,11 +14,11 @@ from typing import Final
 
 import click
 
+from flowlog.base.ports import is_loopback
+from flowlog.base.text_files import user_path
 from flowlog.client.settings import Address, parse_bootstrap
 from flowlog.config.file import FILE_NAME
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.ports import is_loopback
-from flowlog.text_files import user_path
 
 from . import options
 from .commands import LocalCommand

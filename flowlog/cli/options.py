@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
+from flowlog.base.logs import FORMAT_VARIABLE, configure_logging, escaped, say
+from flowlog.base.text_values import parse_duration
 from flowlog.config.secrets import is_secret
 from flowlog.errors import ConfigError
-from flowlog.logs import FORMAT_VARIABLE, configure_logging, escaped, say
-from flowlog.text_values import parse_duration
 
 if TYPE_CHECKING:
     from flowlog.config.file import ConfigFile

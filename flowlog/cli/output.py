@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TextIO
 
-from flowlog.logs import escaped
+from flowlog.base.logs import escaped
 
 from .options import Options
 from .text import cell, short_count, short_duration, short_size, to_json

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from flowlog.errors import FlowlogError
-from flowlog.text_files import (
+from flowlog.base.text_files import (
     BINARY,
     LINE_MAX_BYTES,
     EncodingError,
@@ -20,7 +19,8 @@ from flowlog.text_files import (
     read_lines,
     user_path,
 )
-from flowlog.text_values import parse_size
+from flowlog.base.text_values import parse_size
+from flowlog.errors import FlowlogError
 
 from . import options
 from .commands import LocalCommand

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import click
 
+from flowlog.base.text_files import EncodingError, user_path
 from flowlog.errors import FlowlogError
-from flowlog.text_files import EncodingError, user_path
 
 from . import options
 from .progress import progress

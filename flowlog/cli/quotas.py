@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from flowlog.base.text_values import parse_size
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_values import parse_size
 
 from . import options
 from .commands import Group

@@ -164,6 +164,6 @@ def _part_encoder(topic: str, part: str, given: dict[str, Any]) -> Callable[[byt
 
 
 def _text_of(file: str) -> str:
-    from flowlog.text_files import read_lines
+    from flowlog.base.text_files import read_lines
 
     return "\n".join(line.decode() for _, line in read_lines(file, keep_blank=True))

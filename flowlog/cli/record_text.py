@@ -15,9 +15,9 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.base.text_values import format_time, likely_unit
 from flowlog.client.records import Headers, OutgoingRecord, ReceivedRecord
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_values import format_time, likely_unit
 
 from . import exact_json
 from .options import Options

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
+from flowlog.base.logs import escaped, say
 from flowlog.errors import FlowlogError
-from flowlog.logs import escaped, say
 
 from . import options
 from .backup import COLUMNS, opened, row_of, shown

@@ -12,8 +12,8 @@ from urllib.parse import quote, urlencode
 
 import click
 
+from flowlog.base.text_values import parse_duration, parse_time
 from flowlog.errors import FlowlogError
-from flowlog.text_values import parse_duration, parse_time
 from flowlog.web.client import open_request, with_scheme
 
 from . import options

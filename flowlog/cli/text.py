@@ -6,8 +6,8 @@ import json
 from contextlib import suppress
 from typing import Final
 
-from flowlog.logs import escaped, shortened
-from flowlog.text_values import plural as plural
+from flowlog.base.logs import escaped, shortened
+from flowlog.base.text_values import plural as plural
 
 _COUNT_UNITS: Final = ("", "k", "M", "G", "T")
 _SIZE_UNITS: Final = ("B", "kB", "MB", "GB", "TB")

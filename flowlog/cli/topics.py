@@ -324,10 +324,10 @@ def delete_command(topics: tuple[str, ...], yes: bool) -> None:
 )
 def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: bool) -> None:
     """Drop a topic's records before a position; shows the plan unless --execute is given."""
+    from flowlog.base.clock import SystemClock
     from flowlog.client.offsets import offset_ranges, partitions_of
     from flowlog.client.positions import parse_position, resolve
     from flowlog.client.topics import delete_records
-    from flowlog.clock import SystemClock
 
     chosen = options.current()
     cluster = chosen.cluster()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flowlog.clock import SystemClock
+from flowlog.base.clock import SystemClock
 
 from . import options
 from .commands import Group, confirm

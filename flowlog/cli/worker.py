@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from flowlog.base.logs import say
 from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
@@ -22,7 +23,6 @@ from flowlog.config.sections import (
     worker_settings,
 )
 from flowlog.errors import FlowlogError
-from flowlog.logs import say
 from flowlog.web.server import parse_http
 
 from . import options

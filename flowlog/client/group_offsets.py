@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from flowlog.clock import SystemClock
+from flowlog.base.clock import SystemClock
 
 from .cluster import Cluster
 from .errors import ClientError

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
+from flowlog.base.text_values import format_time as format_time
+from flowlog.base.text_values import parse_duration as parse_duration
+from flowlog.base.text_values import parse_time as parse_time
 from flowlog.errors import ConfigError
-from flowlog.text_values import format_time as format_time
-from flowlog.text_values import parse_duration as parse_duration
-from flowlog.text_values import parse_time as parse_time
 
 from .cluster import Cluster
 from .offsets import OffsetRange, Partition, offset_ranges, offsets_for_time

@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, Final
 
+from flowlog.base.ports import is_loopback
+from flowlog.base.text_values import parse_duration
 from flowlog.config.file import ConfigFile, load_config, prefixed_variables
 from flowlog.config.secrets import read_secret
 from flowlog.config.sections import http_settings
 from flowlog.errors import ConfigError
-from flowlog.ports import is_loopback
-from flowlog.text_values import parse_duration
 
 from .properties import COMMON, SECRET_FILES, exists
 from .settings import DEFAULT_BOOTSTRAP, DEFAULT_TIMEOUT_S, Address, ClientSettings

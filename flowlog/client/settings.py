@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any, Final
 
+from flowlog.base.logs import Sparingly
 from flowlog.config.file import suggestion
 from flowlog.config.secrets import without_secrets
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError
-from flowlog.logs import Sparingly
 
 from .errors import AUTH_FAILED, code_of
 from .exiting import guard_exit

@@ -15,8 +15,8 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
 
+from flowlog.base.text_files import read_text, user_path
 from flowlog.errors import ConfigError
-from flowlog.text_files import read_text, user_path
 
 FILE_NAME: Final = "flowlog.toml"
 FILE_MAX_BYTES: Final = 4 * 2**20

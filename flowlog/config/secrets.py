@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from flowlog.base.text_files import read_text, user_path
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import read_text, user_path
 
 HIDDEN: Final = "[hidden]"
 SECRET_MAX_BYTES: Final = 2**20

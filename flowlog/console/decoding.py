@@ -9,9 +9,9 @@ import time
 from base64 import b64encode
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.records import ReceivedRecord
 from flowlog.errors import FlowlogError
-from flowlog.logs import RARELY
 from flowlog.registry import display
 from flowlog.registry.schemas import is_framed
 

@@ -20,8 +20,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from flowlog.base.ports import is_loopback
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.ports import is_loopback
 from flowlog.web.events import KEEP_ALIVE, event, event_response
 
 from .context import Context

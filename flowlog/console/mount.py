@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from flowlog.base.ports import is_loopback
 from flowlog.errors import ConfigError
-from flowlog.ports import is_loopback
 from flowlog.web.server import WebServer
 
 if TYPE_CHECKING:

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster, probe
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
 from flowlog.client.errors import NO_COORDINATOR, NOT_ALLOWED, ClientError, is_transient
@@ -17,7 +18,6 @@ from flowlog.client.many_commits import Commits, commits_of_groups
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.unread import Unread, unread_records
 from flowlog.client.wire_client import PICK_S
-from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 
 from .catalog import Catalog

@@ -8,8 +8,8 @@ import time
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.clock import SystemClock
 from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 
 from .catalog import INTERVAL_MIN_S, CatalogCache, is_internal

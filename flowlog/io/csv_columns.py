@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from flowlog.logs import shortened
+from flowlog.base.logs import shortened
 from flowlog.streams.serdes.numbers import encode_json
 
 from . import csv_cells as cells

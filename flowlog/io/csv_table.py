@@ -12,8 +12,8 @@ from itertools import islice
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
+from flowlog.base.text_files import LINE_MAX_BYTES, check_encoding, lines_with_ends
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import LINE_MAX_BYTES, check_encoding, lines_with_ends
 
 from .csv_cells import DAY_FIRST, MONTH_FIRST, date_readings, number_readings
 

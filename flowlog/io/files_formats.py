@@ -17,11 +17,11 @@ from typing import Any, BinaryIO, Final, Literal, NamedTuple
 import msgspec
 import msgspec.inspect
 
-from flowlog.extras import require
+from flowlog.base.extras import require
+from flowlog.base.text_files import lines_in
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.serdes.numbers import encode_json
 from flowlog.streams.serdes.typed_json import field_types
-from flowlog.text_files import lines_in
 
 from .columns import Column, column_of
 from .csv_columns import OMIT, CsvColumn, row_encoder, untyped_columns

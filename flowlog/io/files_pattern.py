@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from flowlog.base.text_files import user_path
 from flowlog.errors import ConfigError
-from flowlog.text_files import user_path
 
 log: Final = logging.getLogger("flowlog.io.files")
 

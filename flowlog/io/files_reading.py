@@ -20,9 +20,9 @@ from typing import Any, BinaryIO, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from flowlog.base.text_files import EncodingError
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
-from flowlog.text_files import EncodingError
 
 from .files_formats import GZIP_MAGIC, FileRow, Format, format_of
 from .files_pattern import FilePattern, log, path_text

@@ -10,15 +10,15 @@ from datetime import timedelta
 from operator import attrgetter
 from typing import Any, Literal, TypedDict, TypeVar, Unpack, overload
 
+from flowlog.base.extras import require
+from flowlog.base.text_values import parse_duration
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_types, is_dict, json_serde, type_name
 from flowlog.streams.windows.calendar import time_zone
-from flowlog.text_values import parse_duration
 
 from .csv_table import CsvOptions
 from .decimals import finite_decoder

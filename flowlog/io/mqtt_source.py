@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeVar
 from urllib.parse import unquote, urlsplit
 
+from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
 
 V = TypeVar("V")

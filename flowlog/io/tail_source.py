@@ -8,13 +8,13 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack, overload
 
+from flowlog.base.text_files import check_encoding
+from flowlog.base.text_values import parse_size
 from flowlog.errors import ConfigError
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import json_serde
-from flowlog.text_files import check_encoding
-from flowlog.text_values import parse_size
 
 from .decimals import finite_decoder
 from .files_pattern import FilePattern

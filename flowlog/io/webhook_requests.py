@@ -13,7 +13,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from flowlog.logs import RARELY, shortened
+from flowlog.base.logs import RARELY, shortened
 from flowlog.streams.connectors.protocols import Chunk
 from flowlog.streams.records import Rec, rec
 from flowlog.streams.runtime.connectors.bad_rows import NOT_THE_ROW

@@ -17,7 +17,7 @@ from io import BytesIO
 from struct import Struct
 from typing import TYPE_CHECKING, Final, Literal
 
-from flowlog.lazy import LazyModule
+from flowlog.base.lazy import LazyModule
 
 from .batch import Buffer, Codec, CorruptBatchError, DecompressedTooLargeError
 

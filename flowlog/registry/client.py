@@ -14,8 +14,8 @@ from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 import msgspec
 
+from flowlog.base.logs import RARELY
 from flowlog.errors import ConfigError
-from flowlog.logs import RARELY
 
 from .errors import Refusal, RefusedError, RegistryError
 from .schemas import Reference, Resolved, Schema, resolve

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote_plus, unquote, urlencode, urlsplit
 
+from flowlog.base.ports import is_loopback
 from flowlog.errors import ConfigError
-from flowlog.ports import is_loopback
 
 from .stores import Store
 from .tls import Tls, TlsSettings

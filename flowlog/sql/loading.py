@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from flowlog.extras import require
+from flowlog.base.extras import require
 
 
 def load_libraries(needed_by: str) -> None:

@@ -14,10 +14,10 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.base.logs import shortened
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.logs import shortened
 
 from .loading import load_libraries
 from .locked import Answer, Failure, Limits

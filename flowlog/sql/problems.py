@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import duckdb
 
+from flowlog.base.logs import shortened
 from flowlog.errors import FlowlogError
-from flowlog.logs import shortened
 
 from .catalog import as_typed, keywords
 from .lockdown import refusal

@@ -8,9 +8,9 @@ from datetime import datetime
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flowlog.base.platforms import naming_platform
 from flowlog.config.sections import DEFAULT_HTTP, NO_HTTP, WorkerSettings
 from flowlog.errors import ConfigError
-from flowlog.platforms import naming_platform
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
 from flowlog.streams.call_options import Retry, checked_options

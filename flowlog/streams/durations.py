@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from flowlog.base.text_values import DURATION_UNITS_MS, parse_duration
 from flowlog.errors import ConfigError
-from flowlog.text_values import DURATION_UNITS_MS, parse_duration
 
 Duration = str | int | timedelta
 """`"1m"`, `"90s"`, `"1h30m"`; an int is milliseconds."""

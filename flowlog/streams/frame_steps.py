@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 from flowlog.streams.context import ResourceParameter
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError

@@ -11,8 +11,8 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
+from flowlog.base.logs import RARELY
 from flowlog.errors import ConfigError
-from flowlog.logs import RARELY
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import StateError

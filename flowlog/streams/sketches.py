@@ -18,7 +18,7 @@ from hashlib import blake2b
 from typing import Any, Final
 from uuid import UUID
 
-from flowlog.extras import require
+from flowlog.base.extras import require
 from flowlog.streams.serdes.serde import Serde
 
 _PRECISION: Final = 12

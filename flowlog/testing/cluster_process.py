@@ -8,7 +8,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Protocol, Self
 
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
 REPLICATED: Final[Mapping[str, str]] = {

@@ -11,9 +11,9 @@ from http.client import HTTPConnection, HTTPResponse, InvalidURL
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from flowlog.base.ports import is_loopback
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
-from flowlog.ports import is_loopback
 
 if TYPE_CHECKING:
     from flowlog.security.tls import Tls

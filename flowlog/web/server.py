@@ -9,10 +9,10 @@ import threading
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.base.ports import is_loopback
 from flowlog.config.file import load_config
 from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
 from flowlog.errors import ConfigError
-from flowlog.ports import is_loopback
 
 if TYPE_CHECKING:
     import ssl

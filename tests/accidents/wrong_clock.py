@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from flowlog.base.clock import SystemClock
 from flowlog.cli.main import main
-from flowlog.clock import SystemClock
 
 DAY_MS: Final = 24 * 3600 * 1000
 

@@ -11,9 +11,9 @@ from typing import Any
 from confluent_kafka import Consumer, Producer, TopicPartition
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import SystemClock
 from flowlog.client.settings import Address, ClientSettings, parse_bootstrap
 from flowlog.client.wire_client import WireClient
-from flowlog.clock import SystemClock
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages

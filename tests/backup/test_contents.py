@@ -12,13 +12,13 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from flowlog.backup.places import open_store
 from flowlog.backup.taking import take_backup
 from flowlog.backup.target import Target
+from flowlog.base.ports import free_port
 from flowlog.broker.embedded import Broker
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.transactions import markers
 from flowlog.cli.main import main
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_port
 from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, MAGIC
 from flowlog.records.builder import seal
 from tests.backup.site import FEW_SHARDS, Site, committed, numbered, read

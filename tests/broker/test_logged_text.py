@@ -11,9 +11,9 @@ from contextlib import suppress
 import anyio
 import pytest
 
+from flowlog.base.logs import LineFormatter, LogHandler
 from flowlog.broker.apis import load_apis
 from flowlog.broker.embedded import Broker
-from flowlog.logs import LineFormatter, LogHandler
 from flowlog.wire import codec, messages
 from flowlog.wire.schema import is_flexible, message_schema
 from tests.wire import samples

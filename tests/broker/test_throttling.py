@@ -10,8 +10,8 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
+from flowlog.base.ports import free_ports
 from flowlog.broker.raft.quorum import Quorum
-from flowlog.ports import free_ports
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import codec

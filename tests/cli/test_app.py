@@ -16,11 +16,11 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer
 
+from flowlog.base.clock import SystemClock
 from flowlog.cli.apps import load_app
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
-from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin import reset
 from flowlog.streams.runtime.admin.starting import check_start

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from flowlog.base.clock import SystemClock
 from flowlog.cli import cluster
 from flowlog.client import cluster_admin
 from flowlog.client.cluster_admin import (
@@ -21,7 +22,6 @@ from flowlog.client.cluster_admin import (
 )
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address
-from flowlog.clock import SystemClock
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -11,6 +11,7 @@ from uuid import uuid4
 
 import pytest
 
+from flowlog.base.ports import free_ports
 from flowlog.broker import embedded
 from flowlog.cli.apps import load_app
 from flowlog.cli.doctor import cluster as cluster_checks
@@ -31,7 +32,6 @@ from flowlog.client.cluster_admin import (
 )
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address, ClientSettings
-from flowlog.ports import free_ports
 from flowlog.streams.runtime.activity.report import (
     ErrorReport,
     Graph,

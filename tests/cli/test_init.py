@@ -12,12 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from flowlog.base.ports import free_port
 from flowlog.cli.broker import read_file, refuse_open_listener
 from flowlog.cli.broker_http import mounted_apps
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
-from flowlog.ports import free_port
 from tests.deploy.local import PASSWORD, Deployment
 
 

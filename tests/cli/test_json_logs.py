@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.logs import FORMAT_VARIABLE, JsonFormatter, relay, text_lines
+from flowlog.base.logs import FORMAT_VARIABLE, JsonFormatter, relay, text_lines
 
 APP = """
 import logging, threading, warnings

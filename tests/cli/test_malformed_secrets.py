@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 PEM = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----"
 

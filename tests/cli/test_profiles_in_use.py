@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import flowlog as fl
+from flowlog.base.ports import free_port
 from flowlog.cli.options import Options
 from flowlog.errors import FlowlogError
-from flowlog.ports import free_port
 from flowlog.security.authority import Authority
 
 TOKEN = "token-of-the-workers"

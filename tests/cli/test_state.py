@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from flowlog.base.ports import free_ports
 from flowlog.cli import state
-from flowlog.ports import free_ports
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -15,11 +15,11 @@ from prometheus_client import REGISTRY, Counter
 from prometheus_client.parser import text_string_to_metric_families
 
 import flowlog as fl
+from flowlog.base.ports import free_port, free_range
 from flowlog.cli import state
 from flowlog.cli.top import _title, count_notes
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_port, free_range
 from flowlog.streams.runtime.activity import reading
 from flowlog.streams.runtime.activity.reading import find_apps, read_app, read_worker
 from flowlog.streams.runtime.activity.report import WorkerReport

@@ -15,7 +15,7 @@ from uuid import uuid4
 
 import pytest
 
-from flowlog.ports import free_range
+from flowlog.base.ports import free_range
 
 pytestmark = [
     pytest.mark.e2e,

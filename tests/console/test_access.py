@@ -6,11 +6,11 @@ import re
 import httpx
 import pytest
 
+from flowlog.base.ports import free_port
 from flowlog.client.settings import ClientSettings
 from flowlog.console import assets
 from flowlog.console.mount import MODE_VARIABLE, MountedConsole, chosen_mode, serving
 from flowlog.errors import ConfigError
-from flowlog.ports import free_port
 from flowlog.web.server import WebServer
 
 pytestmark = pytest.mark.e2e

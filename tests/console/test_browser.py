@@ -9,13 +9,13 @@ from uuid import uuid4
 import pytest
 from playwright.sync_api import Error, expect
 
+from flowlog.base.ports import free_port
 from flowlog.client.groups import committed_offsets
 from flowlog.client.offsets import Partition, last_stable_offsets
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records
 from flowlog.console.mount import serving
-from flowlog.ports import free_port
 from tests.console.world import (
     ENDLESS,
     LARGE_NUMBER,

@@ -12,8 +12,8 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+from flowlog.base.ports import free_port
 from flowlog.cli.init import NODE_PORT_OFFSET
-from flowlog.ports import free_port
 from tests.e2e.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]

@@ -18,7 +18,7 @@ import httpx
 import pytest
 import yaml
 
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 from tests.deploy.local import DEPLOY, ROOT, Deployment, put, rooted
 
 pytestmark = pytest.mark.servers

@@ -16,8 +16,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from flowlog.base.ports import free_ports
 from flowlog.errors import FlowlogError
-from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.conformance.connection import ClosedError

@@ -14,6 +14,7 @@ import pytest
 from confluent_kafka.admin import NewPartitions
 
 import flowlog as fl
+from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import ResourceKind, alter_settings
@@ -21,7 +22,6 @@ from flowlog.client.groups import alter_offsets, delete_group
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
-from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.reset import compacted
 from flowlog.streams.runtime.admin.topics import prepare_topics

@@ -17,8 +17,8 @@ import pytest
 import flowlog as fl
 from examples.event_bank import app as bank
 from examples.event_bank.app import Deposit, Received, Sent, Transfer, Withdraw, accounts
+from flowlog.base.ports import free_ports
 from flowlog.client.errors import ClientError
-from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.running_worker import read_committed

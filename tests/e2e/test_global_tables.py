@@ -12,11 +12,11 @@ import pytest
 from confluent_kafka import Producer
 
 import flowlog as fl
+from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
-from flowlog.clock import SystemClock
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.restoring import global_tables

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 from tests.e2e.waiting import DEADLINE_S, wait_until
 from tests.test_guide import DOCS, blocks
 

@@ -12,12 +12,12 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.controller.metadata_log import TOPIC_ID
 from flowlog.broker.storage.directory_files import SHUTDOWN_EPOCH, START_ANEW, VOTERS
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from flowlog.wire import messages

@@ -16,12 +16,12 @@ import pytest
 from confluent_kafka import admin
 
 from flowlog.acls import Acl, Operation, Pattern, Permission, Resource
+from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_ports
 from flowlog.streams.runtime.admin.app_acls import app_acls
 from flowlog.streams.runtime.kafka.small_log import append_to_log
 from flowlog.streams.runtime.kafka.upgrade_transaction import transaction

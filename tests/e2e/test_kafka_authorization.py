@@ -12,7 +12,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from tests.broker.gate import comparison
 from tests.broker.gate.users import EVERY_ACL, GUARDED, User, allow
 from tests.cli.conftest import _as_if_alone as _as_if_alone

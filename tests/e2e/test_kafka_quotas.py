@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 import flowlog as fl
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from tests.broker.gate.users import User
 from tests.broker.test_throttling import ask_as, fetch, fetched_bytes, new_topic, produce, set_quota
 from tests.cli.conftest import _as_if_alone as _as_if_alone

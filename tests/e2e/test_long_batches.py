@@ -14,9 +14,9 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
+from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.clock import SystemClock
 from flowlog.streams.runtime.direct.group_input import DirectInput
 from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol
 from flowlog.streams.runtime.kafka.group_reader import GroupReader

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from flowlog.base.ports import free_ports
 from flowlog.cli.main import main
-from flowlog.ports import free_ports
 from tests.e2e.test_guide_commands import Terminal, commands
 from tests.e2e.waiting import DEADLINE_S, wait_until
 

@@ -24,7 +24,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from starlette.responses import PlainTextResponse
 
 import flowlog as fl
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from flowlog.registry.errors import RegistryError
 from tests.e2e.waiting import wait_until
 from tests.registry.serving import Gate, broker_with_registry, generated, serving

@@ -17,6 +17,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 import flowlog as fl
+from flowlog.base.ports import free_ports
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.fetcher import Fetcher
 from flowlog.client.groups import describe_group
@@ -24,7 +25,6 @@ from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.errors import FlowlogError
-from flowlog.ports import free_ports
 from flowlog.security.authority import Authority
 from flowlog.testing.broker_process import BrokerProcess
 from tests.cli.conftest import _as_if_alone as _as_if_alone

@@ -14,7 +14,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from flowlog.security.sasl import MECHANISMS
 from tests.broker.gate.users import allow, deny
 from tests.broker.security.secured import AUDIENCE, ISSUER, PASSWORDS, Keys

@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.directory_survey import RESTORE
 from flowlog.cli.main import main
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.faults import METADATA

@@ -14,7 +14,7 @@ from typing import Any
 from urllib.error import HTTPError, URLError
 from urllib.request import ProxyHandler, build_opener
 
-from flowlog.ports import free_port
+from flowlog.base.ports import free_port
 
 STOP_S = 20.0
 DEATH_S = 60.0

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 import flowlog as fl
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.gate.users import GUARDED
 from tests.e2e.waiting import wait_until

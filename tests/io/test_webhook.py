@@ -14,9 +14,9 @@ import pytest
 from starlette.testclient import TestClient
 
 import flowlog as fl
+from flowlog.base.ports import free_ports
 from flowlog.errors import ConfigError
 from flowlog.io import webhook_requests
-from flowlog.ports import free_ports
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
 from tests.e2e.waiting import wait_until

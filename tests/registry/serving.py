@@ -8,9 +8,9 @@ from contextlib import ExitStack, closing, contextmanager
 import httpx
 import pytest
 
+from flowlog.base.ports import free_ports
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_ports
 from flowlog.registry.client import Registry
 from flowlog.registry.server.routes import RegistryApp
 from flowlog.registry.server.state import State

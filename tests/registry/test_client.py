@@ -7,8 +7,8 @@ import pytest
 from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse
 
 import flowlog as fl
+from flowlog.base.ports import free_ports
 from flowlog.config.sections import HttpSettings
-from flowlog.ports import free_ports
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.schemas import Schema
 from flowlog.registry.waiting import without_blocking

@@ -6,7 +6,7 @@ import socket
 import subprocess
 from contextlib import suppress
 
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.e2e.waiting import wait_until
 

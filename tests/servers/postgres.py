@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, Literal, Self
 
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.e2e.waiting import wait_until
 

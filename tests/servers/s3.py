@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Final, Self
 
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.e2e.waiting import wait_until
 

@@ -9,10 +9,10 @@ import httpx
 import pytest
 from confluent_kafka import Producer
 
+from flowlog.base.ports import free_port
 from flowlog.cli.monitoring.alerts import rules_file
 from flowlog.cli.monitoring.dashboard import dashboard
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.ports import free_port
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.scraping import cluster_of, get, url_of
 from tests.e2e.waiting import wait_until

@@ -4,10 +4,15 @@ Programs cannot rely on those names. A failed assertion, or an error inside flow
 """
 
 import re
+import sys
+from importlib import import_module
 
 import pytest
 
 MODULES = r"flowlog\.streams\.(?:runtime|topology|serdes|operators|state|windows)\.[\w.]+"
+
+for name in ("clock", "logs", "ports"):  # The releases' fixtures import these internal modules.
+    sys.modules[f"flowlog.{name}"] = import_module(f"flowlog.base.{name}")
 
 
 def guard_imports(path):

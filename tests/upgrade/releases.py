@@ -7,7 +7,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
 FIRST, SECOND, TREE = "f987fd9", "b95a1ce7", "tree"

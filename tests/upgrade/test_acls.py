@@ -7,12 +7,12 @@ from contextlib import ExitStack, closing
 import pytest
 
 from flowlog.acls import Operation, Resource
+from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
-from flowlog.ports import free_ports
 from tests.broker.gate.users import GUARDED, allow
 from tests.e2e.waiting import wait_until
 

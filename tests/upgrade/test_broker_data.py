@@ -6,13 +6,13 @@ from contextlib import ExitStack
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from flowlog.base.ports import free_ports
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import settings_of
 from flowlog.client.offsets import Partition, end_offsets, start_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic, topic_ids
-from flowlog.ports import free_ports
 from flowlog.streams.runtime.kafka.ranges import read_ranges
 from flowlog.testing.cluster_process import REPLICATED
 from tests.e2e.waiting import wait_until

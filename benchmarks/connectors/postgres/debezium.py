@@ -9,7 +9,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from benchmarks.streams.frameworks import cache_folder
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 
 VERSION: Final = "3.3.1"
 _JSON: Final = "org.apache.kafka.connect.json.JsonConverter"

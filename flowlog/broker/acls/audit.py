@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.acls import Operation, Resource, title
-from flowlog.clock import Clock
-from flowlog.logs import ARGUMENT_MAX, escaped, shortened
+from flowlog.base.clock import Clock
+from flowlog.base.logs import ARGUMENT_MAX, escaped, shortened
 
 PERIOD_MS: Final = 10_000
 DENIALS_MAX: Final = 100

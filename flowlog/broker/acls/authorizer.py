@@ -12,9 +12,9 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import Operation, Resource, canonical_host
+from flowlog.base.clock import Clock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 
 from .audit import Audit

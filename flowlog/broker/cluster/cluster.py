@@ -17,6 +17,7 @@ import anyio
 import anyio.to_thread
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.brokers import COPIED_EPOCH, BrokerSessions, fence
 from flowlog.broker.controller.image import (
@@ -47,7 +48,6 @@ from flowlog.broker.replication.throttle import Throttle
 from flowlog.broker.security.scram_users import decide_initial_users
 from flowlog.broker.storage.folder_stamp import RENEW_S, FolderStamp
 from flowlog.broker.storage.group_commit import GroupCommit
-from flowlog.clock import Clock
 from flowlog.errors import FlowlogError, KafkaError, StorageError
 from flowlog.wire import messages
 

@@ -8,10 +8,10 @@ from typing import Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import Admit, CreatedTopic, NewTopic, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.producer_ids import ProducerIds
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 

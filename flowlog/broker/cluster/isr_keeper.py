@@ -16,6 +16,7 @@ from uuid import UUID
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.leadership import can_lead
 from flowlog.broker.replication.partition import Partition
@@ -23,7 +24,6 @@ from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.replicas import Replicas
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 

@@ -17,6 +17,7 @@ from uuid import NAMESPACE_URL, uuid5
 import anyio.to_thread
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import ADVERTISED, LISTENERS, Endpoint
 from flowlog.broker.controller.image import ResourceType
@@ -28,7 +29,6 @@ from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import encode_topic_id
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.logs import RARELY
 from flowlog.wire import messages
 
 JOIN: Final = "controller.quorum.bootstrap.servers"

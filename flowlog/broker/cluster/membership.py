@@ -15,10 +15,10 @@ from uuid import UUID, uuid4
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.controller.image import FEATURES
 from flowlog.broker.controller.records import BrokerEndpoint
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.wire import messages
 
 from .active_controller import ActiveController

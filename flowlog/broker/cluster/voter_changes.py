@@ -16,14 +16,14 @@ from uuid import UUID
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.broker.controller.control_records import KRAFT_VERSION_MAX, Voter, VoterEndpoint
 from flowlog.broker.peers import Address, PeerError, Peers
 from flowlog.broker.raft.machine import Key
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.raft.requests import VOTE
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
-from flowlog.logs import RARELY
 from flowlog.wire import messages
 
 from .active_controller import ActiveController

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from flowlog.base.text_files import user_path
 from flowlog.errors import ConfigError
-from flowlog.text_files import user_path
 
 from .broker_keys import BROKER_KEYS
 from .keys import find_key

@@ -6,7 +6,7 @@ from typing import Final
 
 import anyio
 
-from flowlog.clock import Clock
+from flowlog.base.clock import Clock
 
 from .controller import Controller
 from .image import MetadataImage

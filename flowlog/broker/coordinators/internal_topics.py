@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import (
     OFFSETS_TOPIC,
     REQUIRED_SETTINGS,
@@ -17,7 +18,6 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.shard_runtime.machine import CommitLog
 from flowlog.broker.shard_runtime.partition_commit_log import PartitionCommitLog
-from flowlog.clock import Clock
 
 
 @dataclass(frozen=True, slots=True)

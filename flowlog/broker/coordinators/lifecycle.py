@@ -13,6 +13,7 @@ from uuid import UUID
 
 import anyio
 
+from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import (
     OFFSETS_TOPIC,
     SHARE_STATE_TOPIC,
@@ -27,7 +28,6 @@ from flowlog.broker.shard_runtime.shards import Coordinator
 from flowlog.broker.share_partitions.persister import SharePersister
 from flowlog.broker.transactions.coordinator import TransactionCoordinator
 from flowlog.broker.transactions.markers import MarkerPort
-from flowlog.clock import Clock
 
 from .groups import ImageTopics, SettingsCache, group_config, group_settings
 from .internal_topics import OFFSETS, TRANSACTIONS

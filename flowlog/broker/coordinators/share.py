@@ -10,6 +10,8 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.topics import SHARE_STATE_TOPIC, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -23,9 +25,7 @@ from flowlog.broker.share_partitions.persister import SharePersister
 from flowlog.broker.share_partitions.state.coordinator import PrunableLog, ShareStateCoordinator
 from flowlog.broker.share_partitions.state.shard import ShareStateConfig
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.records.batch import RecordBatchView
 
 from .groups import GroupValues, SettingsCache, integer

@@ -7,6 +7,7 @@ from typing import Any
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import TRANSACTION_VERSION, MetadataImage, level
@@ -18,7 +19,6 @@ from flowlog.broker.shard_runtime.runtime import COORDINATOR_AWAY
 from flowlog.broker.transactions.markers import Marker
 from flowlog.broker.transactions.markers import Partitions as MarkedPartitions
 from flowlog.broker.transactions.transaction import TopicPartition, TransactionConfig
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 
 from .internal_topics import TRANSACTIONS

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 from uuid import UUID
 
-from flowlog.clock import ExpiryTime
+from flowlog.base.clock import ExpiryTime
 
 from .group import Group
 

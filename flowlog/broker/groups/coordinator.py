@@ -15,6 +15,7 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock, ExpiryTime
 from flowlog.broker.admin.topics import OFFSETS_TOPIC
 from flowlog.broker.groups.classic.group import ClassicGroup
 from flowlog.broker.groups.consumer.group import ConsumerGroup
@@ -34,7 +35,6 @@ from flowlog.broker.shard_runtime.runtime import (
 )
 from flowlog.broker.shard_runtime.shards import Coordinator, Shards
 from flowlog.broker.share_partitions.persister import SharePersister
-from flowlog.clock import Clock, ExpiryTime
 from flowlog.errors import KafkaError
 
 from . import offset_requests, views

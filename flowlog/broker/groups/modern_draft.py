@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.lazy import LazyModule
 from flowlog.broker.shard_runtime.machine import Decision, Now
 from flowlog.errors import KafkaError
-from flowlog.lazy import LazyModule
 
 from .context import Topics
 from .group import Rebalance

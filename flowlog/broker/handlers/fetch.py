@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, cast
 import msgspec
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Body, RequestContext
@@ -38,7 +39,6 @@ from flowlog.broker.storage.log_reader import NO_LIMIT
 from flowlog.broker.storage.segment.lookup import RangeCheck
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.wire.fetch import (
     FetchPartition,
     FetchPartitionResult,

@@ -12,13 +12,13 @@ import anyio
 from anyio import to_thread
 from anyio.lowlevel import checkpoint
 
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.broker.connection import Connection
 from flowlog.broker.node import Node
 from flowlog.broker.request_memory import RequestMemory
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 
 logger = logging.getLogger(__name__)
 

@@ -14,13 +14,13 @@ from dataclasses import dataclass
 import anyio
 from anyio.lowlevel import checkpoint
 
+from flowlog.base.clock import Clock
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
 from flowlog.broker.storage.compaction.plan import DirtyRange, find_dirty, is_due, plan_cleaning
 from flowlog.broker.storage.compaction.swap import swap_in
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
 
 from .cleaner_process import CleanerProcess, CleaningFailedError

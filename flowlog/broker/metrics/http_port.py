@@ -20,9 +20,9 @@ from typing import Final
 
 import msgspec
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.server import BrokerServer
 from flowlog.config.sections import HttpSettings
-from flowlog.logs import RARELY
 from flowlog.web.server import check_access, listen, url_of
 
 from .catalogue import Snapshot

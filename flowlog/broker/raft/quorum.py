@@ -20,6 +20,8 @@ import anyio.to_thread
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.broker.config.listeners import CONTROLLER
 from flowlog.broker.controller.control_records import (
     ControlRecord,
@@ -51,9 +53,7 @@ from flowlog.broker.peers import (
 )
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import FlowlogError, KafkaError, StorageError
-from flowlog.logs import RARELY
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.clock import Clock
+from flowlog.base.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire.fetch import (
     FetchPartition,

@@ -26,13 +26,13 @@ import anyio
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.broker.peers import PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.records.batch import RecordBatchView
 from flowlog.wire import follower_fetch, messages
 from flowlog.wire.fetch import HIGH_WATERMARK_UNSUPPORTED, FetchPartitionResult

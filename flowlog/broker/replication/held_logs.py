@@ -14,12 +14,12 @@ from typing import Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.controller.image import NO_LEADER, MetadataImage, PartitionImage
 from flowlog.broker.peers import Address, Dialer, PeerError, Peers
 from flowlog.broker.storage.aside.folder import Aside
 from flowlog.broker.storage.reserve import FREE_BYTES_MIN
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.wire import messages
 
 from .last_copy import may_be_acknowledged, proven_committed, shared_end

@@ -12,6 +12,8 @@ from uuid import UUID
 import anyio.lowlevel
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.broker.controller.image import (
     NO_LEADER,
     MetadataImage,
@@ -34,9 +36,7 @@ from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import Cut, Keep, PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
-from flowlog.logs import RARELY
 from flowlog.records.batch import Buffer, CorruptBatchError, iter_batches
 
 from .last_copy import may_be_acknowledged, proven_committed

@@ -11,9 +11,9 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Literal
 
+from flowlog.base.clock import Clock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage, ResourceType
-from flowlog.clock import Clock
 
 
 class Throttle:

@@ -16,8 +16,8 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, RSAKey
 from joserfc.jws import JWSRegistry, extract_compact
 
+from flowlog.base.clock import Clock
 from flowlog.broker.config.listeners import ListenerSettings, words
-from flowlog.clock import Clock
 from flowlog.errors import ConfigError
 from flowlog.security.oauth import Resource
 

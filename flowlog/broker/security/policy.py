@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import anyio
 
+from flowlog.base.clock import Clock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import PREFIX, ListenerConfig
-from flowlog.clock import Clock
 from flowlog.errors import ConfigError
 from flowlog.security.sasl import OAUTHBEARER, PLAIN
 from flowlog.security.scram import SCRAMS

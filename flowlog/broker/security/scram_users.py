@@ -13,6 +13,7 @@ from base64 import b64decode
 from collections.abc import Sequence
 from typing import Final
 
+from flowlog.base.text_files import read_text, user_path
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.security_keys import INITIAL_USERS
 from flowlog.broker.controller.image import MetadataImage
@@ -26,7 +27,6 @@ from flowlog.security.scram import (
     Scram,
     new_salt,
 )
-from flowlog.text_files import read_text, user_path
 
 FILE_BYTES_MAX: Final = 2**20
 _FIELD: Final = re.compile(r'\s*(\w+)=(?:"([^"]*)"|([^,]*))\s*(?:,|$)')

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView
 from flowlog.records.builder import build_batch

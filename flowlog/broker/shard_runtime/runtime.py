@@ -20,9 +20,9 @@ import anyio
 from anyio.lowlevel import checkpoint
 from kio.schema.errors import ErrorCode
 
-from flowlog.clock import Clock
+from flowlog.base.clock import Clock
+from flowlog.base.logs import RARELY
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 
 from .machine import CommitLog, Decision, Machine, Now, Reply
 

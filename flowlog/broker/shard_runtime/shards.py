@@ -14,7 +14,7 @@ import anyio
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
-from flowlog.clock import Clock
+from flowlog.base.clock import Clock
 from flowlog.errors import KafkaError
 
 from .machine import CommitLog, Machine, partition_for

@@ -15,6 +15,7 @@ import anyio
 import anyio.lowlevel
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.acls.authorizer import Rights
 from flowlog.broker.replication.partition import READ_COMMITTED, FetchWaiter
 from flowlog.broker.shard_runtime.runtime import COORDINATOR_AWAY
@@ -22,7 +23,6 @@ from flowlog.broker.share_partitions.delivery.requests import Acquired, AcquireM
 from flowlog.broker.storage.log_reader import NO_LIMIT
 from flowlog.broker.storage.segment.lookup import RangeCheck
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 
 from .partitions import SharePartitions, ShareSettings
 from .persister import SharePartitionKey, fetch_error

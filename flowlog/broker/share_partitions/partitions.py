@@ -16,6 +16,7 @@ import anyio
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.config.group_keys import ResetKind, ShareReset
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
@@ -23,7 +24,6 @@ from flowlog.broker.shard_runtime.machine import DeadlineQueue
 from flowlog.broker.shard_runtime.shards import DeadlineTimer
 from flowlog.broker.share_partitions.delivery.requests import Limits
 from flowlog.broker.share_partitions.delivery.share_partition import SharePartition
-from flowlog.clock import Clock
 
 from .persister import (
     UNINITIALIZED_START_OFFSET,

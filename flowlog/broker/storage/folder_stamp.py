@@ -15,9 +15,9 @@ import logging
 from contextlib import closing, suppress
 from typing import Final
 
+from flowlog.base.logs import RARELY
 from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file
 from flowlog.broker.storage.files.names import FOLDER_STAMP
-from flowlog.logs import RARELY
 
 FIRST, SECOND = f"{FOLDER_STAMP}.0", f"{FOLDER_STAMP}.1"
 RENEW_S: Final = 10.0

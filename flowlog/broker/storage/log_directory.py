@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import anyio
 from anyio import to_thread
 
+from flowlog.base.clock import Clock, SystemClock
 from flowlog.broker.storage.files.environment import FreeSpace, StorageEnvironment
 from flowlog.broker.storage.files.file_system import (
     FileSystem,
@@ -43,7 +44,6 @@ from flowlog.broker.storage.files.text_formats import (
 )
 from flowlog.broker.storage.recovery import LogRecovery
 from flowlog.broker.storage.segment.damage import DamagedLogError
-from flowlog.clock import Clock, SystemClock
 from flowlog.errors import ConfigError, StorageError
 
 from . import directory_files as df

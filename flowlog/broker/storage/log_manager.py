@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 import anyio
 from anyio import to_thread
 
+from flowlog.base.clock import PATIENCE_MS, Clock
 from flowlog.broker.storage.directory_survey import (
     METADATA_LOG,
     DirectoriesError,
@@ -29,7 +30,6 @@ from flowlog.broker.storage.files.names import STRAY_SUFFIX
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import decode_topic_id, encode_checkpoint
 from flowlog.broker.storage.log_places import LogPlaces, report_missing, report_missing_folder
-from flowlog.clock import PATIENCE_MS, Clock
 from flowlog.errors import ConfigError, StorageError
 
 from . import directory_files as df

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from anyio import to_thread
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.lazy import LazyModule
 from flowlog.broker.storage.files.environment import StorageEnvironment
 from flowlog.errors import KafkaError
-from flowlog.lazy import LazyModule
 from flowlog.records import compression, native
 from flowlog.records.batch import (
     CODEC_MASK,

@@ -14,6 +14,7 @@ from typing import TypeVar
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock, ExpiryTime
 from flowlog.broker.admin.topics import TRANSACTIONS_TOPIC
 from flowlog.broker.shard_runtime.machine import CommitLog, Decision, Now
 from flowlog.broker.shard_runtime.runtime import (
@@ -25,7 +26,6 @@ from flowlog.broker.shard_runtime.runtime import (
     result_of,
 )
 from flowlog.broker.shard_runtime.shards import Coordinator, Shards
-from flowlog.clock import Clock, ExpiryTime
 from flowlog.errors import KafkaError
 
 from .markers import MarkerPort, MarkerSender, Outcomes

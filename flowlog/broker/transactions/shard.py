@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import ExpiryTime
 from flowlog.broker.shard_runtime.machine import (
     CoordinatorRecord,
     DeadlineQueue,
@@ -19,7 +20,6 @@ from flowlog.broker.shard_runtime.machine import (
     LogEntry,
     Now,
 )
-from flowlog.clock import ExpiryTime
 
 from . import records
 from .producer_ids import NoProducerIdError, ProducerIdSource

@@ -13,13 +13,13 @@ from contextlib import contextmanager
 from itertools import count, cycle, islice
 from typing import Any, Final
 
+from flowlog.base.text_files import EncodingError, read_bytes, read_text
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, reading_error, writing_error
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.producing import ProducerLog
 from flowlog.client.settings import new_client
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import EncodingError, read_bytes, read_text
 
 from .statistics import BYTES_PER_MB, Latencies, Throttle, rates
 

@@ -8,12 +8,12 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
+from flowlog.base.clock import SystemClock
 from flowlog.cli.text import plural, short_duration
 from flowlog.cli.txn import MAX_TIMEOUT_S
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import Broker, ClusterAdmin, Problem
 from flowlog.client.transactions import TransactionAdmin
-from flowlog.clock import SystemClock
 
 from .findings import NAMES_SHOWN, Finding, guarded, listed
 

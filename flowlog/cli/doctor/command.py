@@ -9,14 +9,14 @@ from typing import Final
 
 import click
 
+from flowlog.base.logs import escaped, shortened
+from flowlog.base.text_files import data_path
 from flowlog.cli import options
 from flowlog.cli.commands import Command
 from flowlog.cli.exits import MESSAGE_MAX, ExitCode
 from flowlog.cli.output import Column, Row, emit, utf8_stdout
 from flowlog.cli.text import plural
 from flowlog.errors import FlowlogError
-from flowlog.logs import escaped, shortened
-from flowlog.text_files import data_path
 
 from .findings import Finding, guarded, of_error
 from .installation import check_programs, check_state_dir, check_transport

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from flowlog.base.ports import is_loopback
 from flowlog.cli.text import plural
 from flowlog.client.cluster import Cluster
 from flowlog.client.connection import API_VERSIONS
@@ -17,7 +18,6 @@ from flowlog.client.errors import AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED, Cl
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.ports import is_loopback
 from flowlog.wire import messages
 
 from .findings import Finding, Status, of_error

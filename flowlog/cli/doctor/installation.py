@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import flowlog
+from flowlog.base.platforms import SUPPORTED, unsupported_reason
 from flowlog.cli.text import short_size
 from flowlog.config.sections import WorkerSettings, worker_settings
-from flowlog.platforms import SUPPORTED, unsupported_reason
 
 from .findings import Finding
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flowlog.base.text_files import user_path
 from flowlog.cli import options
 from flowlog.cli.commands import Group, LocalCommand
 from flowlog.cli.text import plural
 from flowlog.errors import ConfigError
-from flowlog.text_files import user_path
 
 if TYPE_CHECKING:
     from flowlog.broker.storage.aside.folder import Aside

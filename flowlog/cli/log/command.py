@@ -7,12 +7,12 @@ from collections.abc import Iterator
 
 import click
 
+from flowlog.base.text_files import user_path
 from flowlog.cli import options
 from flowlog.cli.commands import Group, LocalCommand
 from flowlog.cli.exits import ExitCode, report
 from flowlog.cli.text import plural, short_size
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import user_path
 
 from . import aside
 

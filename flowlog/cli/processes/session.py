@@ -12,11 +12,11 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
 
+from flowlog.base.logs import text_lines
+from flowlog.base.ports import free_port, free_ports
+from flowlog.base.text_files import data_path
 from flowlog.cli.http_options import http_arguments
 from flowlog.errors import FlowlogError
-from flowlog.logs import text_lines
-from flowlog.ports import free_port, free_ports
-from flowlog.text_files import data_path
 
 from .children import Child, ChildExited, ChildLine, Event, Events, StopRequested
 

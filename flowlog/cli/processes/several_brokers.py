@@ -11,10 +11,10 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
+from flowlog.base.logs import relay, say, text_lines
+from flowlog.base.ports import free_range
 from flowlog.cli.http_options import http_arguments
 from flowlog.errors import ConfigError
-from flowlog.logs import relay, say, text_lines
-from flowlog.ports import free_range
 
 from .children import Child, ChildLine, Events, stop_signals
 from .supervisor import Supervisor

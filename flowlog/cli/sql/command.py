@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from flowlog.base.extras import require
+from flowlog.base.text_files import user_path
+from flowlog.base.text_values import parse_size, plural
 from flowlog.cli import options
 from flowlog.cli.commands import Command
 from flowlog.cli.consume import sigterm_as_ctrl_c
-from flowlog.extras import require
 from flowlog.sql.loading import load_libraries
-from flowlog.text_files import user_path
-from flowlog.text_values import parse_size, plural
 
 if TYPE_CHECKING:
     from flowlog.sql.catalog import Decoding

@@ -6,11 +6,11 @@ import sys
 from contextlib import AbstractContextManager, ExitStack
 from typing import IO, Final
 
+from flowlog.base.logs import escaped, say
 from flowlog.cli import options
 from flowlog.cli.progress import progress
 from flowlog.errors import FlowlogError
 from flowlog.frames.source import Watch
-from flowlog.logs import escaped, say
 from flowlog.sql.following import follow
 from flowlog.sql.session import Query, Result, Session
 

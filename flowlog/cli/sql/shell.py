@@ -19,12 +19,12 @@ from prompt_toolkit.filters import has_focus
 from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 
+from flowlog.base.text_values import plural
 from flowlog.cli import options
 from flowlog.cli.exits import report
 from flowlog.errors import FlowlogError
 from flowlog.sql.catalog import as_typed
 from flowlog.sql.session import Session
-from flowlog.text_values import plural
 
 from .printing import Printer
 

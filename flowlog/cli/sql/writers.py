@@ -11,9 +11,9 @@ from typing import IO, Any, ClassVar, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from flowlog.base.logs import escaped, shortened
 from flowlog.cli.output import without_formula
 from flowlog.errors import FlowlogError
-from flowlog.logs import escaped, shortened
 from flowlog.sql.session import Cells, Result
 
 CELL_MAX: Final = 60

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.client.connection import Range
 from flowlog.client.errors import (
     ACCESS_ERRORS,
@@ -36,7 +37,6 @@ from flowlog.client.errors import (
 from flowlog.client.permissions import Kind, Permission
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import check
-from flowlog.logs import RARELY
 from flowlog.wire import messages
 
 from .dialer import METADATA, METADATA_VERSIONS, Dialer

@@ -20,9 +20,9 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import TIMED_OUT, TOPIC_NOT_FOUND, ClientError
 from flowlog.client.permissions import Permission
-from flowlog.logs import RARELY
 from flowlog.records.batch import (
     HEADER,
     HEADER_BYTES,

@@ -7,12 +7,12 @@ from typing import Any, Literal
 
 from msgspec import Struct
 
+from flowlog.base.clock import SystemClock
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.group_offsets import OffsetMove
 from flowlog.client.groups import GroupSummary, describe_group
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import parse_position
-from flowlog.clock import SystemClock
 from flowlog.streams.runtime.admin import group_reset
 
 from ..context import Context

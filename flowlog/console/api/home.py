@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
+from flowlog.base.text_values import plural
 from flowlog.client.cluster_admin import Problem
 from flowlog.streams.runtime.activity.summary import AppActivity
 from flowlog.streams.runtime.readiness import STUCK
-from flowlog.text_values import plural
 
 from ..catalog import is_internal
 from ..context import Context

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta
 
+from flowlog.base.text_values import plural
 from flowlog.client.offsets import Partition, offset_ranges
 from flowlog.errors import FlowlogError
 from flowlog.streams.dead_letters import Letter, select
@@ -14,7 +15,6 @@ from flowlog.streams.runtime.activity.report import Graph
 from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.admin.letters import AppLetters
 from flowlog.streams.topology.names import dlq_topic
-from flowlog.text_values import plural
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from flowlog.base.clock import SystemClock
+from flowlog.base.text_values import plural
 from flowlog.client.consuming import RecordReader
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import (
@@ -25,9 +27,7 @@ from flowlog.client.positions import parse_position, resolve
 from flowlog.client.producing import Delivery, RecordWriter
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.topics import describe_topic
-from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_values import plural
 from flowlog.web.events import event
 
 from ..context import Context

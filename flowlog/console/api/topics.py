@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
+from flowlog.base.text_values import plural
 from flowlog.client import topics as admin
 from flowlog.client.cluster_admin import PartitionState
 from flowlog.client.configs import ResourceKind, describe_settings
@@ -17,7 +18,6 @@ from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
 from flowlog.errors import FlowlogError
 from flowlog.streams.topology.names import dlq_topic, name_and_version
-from flowlog.text_values import plural
 
 from ..catalog import is_internal
 from ..context import Context

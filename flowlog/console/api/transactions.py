@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any, Final
 
+from flowlog.base.clock import SystemClock
 from flowlog.client.errors import ClientError
 from flowlog.client.transactions import Filters, Listing, TransactionAdmin
-from flowlog.clock import SystemClock
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, PartitionNumber, paged

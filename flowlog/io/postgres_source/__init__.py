@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from types import GenericAlias
 from typing import Any, Final, TypeVar
 
+from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
 from flowlog.streams.serdes.fields import fields_of

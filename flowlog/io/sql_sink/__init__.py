@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
 
+from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 from flowlog.io.columns import KeyNames, layout_of
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Sink, SinkInfo, SinkRun, SinkWriter

@@ -17,9 +17,9 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
+from flowlog.base.extras import MissingExtraError
+from flowlog.base.logs import RARELY
 from flowlog.errors import FlowlogError
-from flowlog.extras import MissingExtraError
-from flowlog.logs import RARELY
 from flowlog.registry.client import MEDIA_TYPE
 from flowlog.registry.errors import InvalidSchemaError, Refusal, RefusedError
 from flowlog.registry.schemas import ID_MAX, Reference, Schema, SchemaType

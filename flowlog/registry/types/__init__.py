@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Iterator
 from importlib import import_module
 from typing import Final, Protocol, Self
 
-from flowlog.extras import require
+from flowlog.base.extras import require
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.schemas import Resolved, SchemaType
 

@@ -18,7 +18,7 @@ import fastavro
 import msgspec
 from fastavro.read import LOGICAL_READERS
 
-from flowlog.extras import require
+from flowlog.base.extras import require
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.json_text import as_json, exact_json
 from flowlog.registry.schemas import Resolved

@@ -25,7 +25,7 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.message import DecodeError
 
-from flowlog.extras import require
+from flowlog.base.extras import require
 from flowlog.registry.errors import InvalidSchemaError, RegistryError
 from flowlog.registry.json_text import as_json
 from flowlog.registry.schemas import Resolved

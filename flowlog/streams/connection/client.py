@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.extras import require
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.reading import WAIT, Reader, read_options

@@ -10,6 +10,7 @@ from collections.abc import Collection
 from concurrent.futures import Future
 from typing import Any, Final, Literal
 
+from flowlog.base.logs import RARELY
 from flowlog.client import offsets as log_offsets
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, reading_error
@@ -18,7 +19,6 @@ from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.admin.topics import prepare_topics
 from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables

@@ -15,11 +15,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
 from flowlog.client.producing import ProducerLog
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
-from flowlog.logs import RARELY
 
 from .records import Sent
 from .waiting import new_future

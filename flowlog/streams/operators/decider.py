@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.errors import Reject, StateError
 from flowlog.streams.formats import FORMAT, NewerFormatError
 from flowlog.streams.records import UNSET, Headers

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.registry.errors import RegistryError
 
 from .operator import Operator, Results

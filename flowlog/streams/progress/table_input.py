@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Any, Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 
 from .inputs import MANY_MESSAGES, InputTopic, TimeOf
 

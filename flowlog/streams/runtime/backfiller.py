@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import END_UNKNOWN, TaskPosition
 from flowlog.streams.runtime.tasks.task import Task
 

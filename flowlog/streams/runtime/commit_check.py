@@ -10,9 +10,9 @@ import logging
 from collections.abc import Collection
 from typing import Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId

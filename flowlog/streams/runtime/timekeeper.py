@@ -6,7 +6,7 @@ import logging
 from math import inf
 from typing import Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.progress.task_progress import Conditions
 from flowlog.streams.progress.timing import TIMING

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
-from flowlog.logs import RARELY
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.waiting import this_thread
 from flowlog.streams.runtime.tasks.call_pool import CallPool

@@ -15,6 +15,8 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.base.logs import configure_logging
+from flowlog.base.text_files import data_path
 from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.group_offsets import PartitionLag, group_lag
 from flowlog.client.permissions import grant_app_command
@@ -23,7 +25,6 @@ from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, WorkerSettings, http_settings, worker_settings
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.logs import configure_logging
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.runtime.activity.report import WorkerReport
 from flowlog.streams.runtime.activity.reporter import Reporter
@@ -51,7 +52,6 @@ from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.connectors import DeclaredSource
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
-from flowlog.text_files import data_path
 
 from .commit_check import CommitsLostError
 from .process import rare_garbage_collection, stop_event, undone_in_children

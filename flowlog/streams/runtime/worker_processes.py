@@ -20,14 +20,14 @@ from typing import IO, Final, Self
 
 import msgspec
 
+from flowlog.base.logs import configure_logging, relay, say, text_lines
+from flowlog.base.text_files import data_path
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import HttpSettings, WorkerSettings
 from flowlog.errors import FlowlogError
-from flowlog.logs import configure_logging, relay, say, text_lines
 from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
-from flowlog.text_files import data_path
 
 from .runnable import RunnableApp
 from .shipping import pack_app, unpack_with_properties

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.command_records import is_replayed
 from flowlog.streams.operators.rows import RIGHT

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic, WrittenTopic

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from flowlog.logs import shortened
+from flowlog.base.logs import shortened
 from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.operators.command_records import COMMAND_OFFSET
 from flowlog.streams.records import Windowed

@@ -19,8 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from flowlog.base.logs import configure_logging
 from flowlog.config.sections import HttpSettings
-from flowlog.logs import configure_logging
 from flowlog.streams.runtime.shipping import unpack_with_properties
 from flowlog.streams.runtime.worker import Worker
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import anyio
 import pytest
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.cluster.joining import ADVERTISED, JOIN, find_cluster
 from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
 from flowlog.broker.server import BrokerServer
 from flowlog.broker.storage.directory_files import VOTERS
 from flowlog.errors import ConfigError
-from flowlog.ports import free_ports
 
 pytestmark = pytest.mark.anyio
 

@@ -11,13 +11,13 @@ from uuid import UUID
 import anyio
 import pytest
 
+from flowlog.base.clock import SystemClock
+from flowlog.base.ports import free_port
 from flowlog.broker.admin.topics import NewTopic
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.node import Node
 from flowlog.broker.server import BrokerServer
-from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError, StorageError
-from flowlog.ports import free_port
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.faulty_files import FaultyFiles

@@ -14,6 +14,7 @@ import anyio
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.admin.features import FeatureUpdate, UpgradeType
 from flowlog.broker.admin.topics import NewTopic
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -31,7 +32,6 @@ from flowlog.broker.share_partitions.partitions import starting_offset
 from flowlog.broker.storage.files.environment import FreeSpace
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError
-from flowlog.ports import free_ports
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages

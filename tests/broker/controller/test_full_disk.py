@@ -18,13 +18,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.admin.topics import NewTopic, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.metadata_log import UnknownOutcomeError
 from flowlog.broker.controller.records import BrokerEndpoint, ConfigRecord
 from flowlog.broker.node import Node
-from flowlog.clock import SystemClock
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record

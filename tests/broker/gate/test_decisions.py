@@ -12,6 +12,7 @@ import pytest
 from flowlog.acls import MATCH, Acl, AclFilter, AclIndex, Pattern, Permission, acl_of
 from flowlog.acls import Operation as Op
 from flowlog.acls import Resource as On
+from flowlog.base.logs import LineFormatter, LogHandler
 from flowlog.broker.acls import audit
 from flowlog.broker.acls.authorizer import CACHED_MAX, Authorizer, Rights
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -21,7 +22,6 @@ from flowlog.broker.controller.records import (
     RemoveAccessControlEntryRecord,
 )
 from flowlog.errors import ConfigError, KafkaError
-from flowlog.logs import LineFormatter, LogHandler
 from flowlog.testing.clock import ManualClock
 
 from .users import allow, deny

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.apis import MODULES, NODE_MODULES
-from flowlog.ports import free_ports
 
 from . import comparison
 from .users import APIS, Guarded

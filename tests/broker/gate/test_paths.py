@@ -11,11 +11,11 @@ from kio.schema.errors import ErrorCode
 from flowlog.acls import CLUSTER_NAME
 from flowlog.acls import Operation as Op
 from flowlog.acls import Resource as On
+from flowlog.base.ports import free_ports
 from flowlog.broker.cluster.principals import encode_principal
 from flowlog.broker.connection import Connection
 from flowlog.broker.handlers.common.replica_fetch import METADATA_TOPIC_ID
 from flowlog.broker.small_produces import SmallProduces
-from flowlog.ports import free_ports
 from flowlog.wire import codec
 from tests.broker.cluster.test_two_brokers import until
 from tests.broker.test_small_produces import Socket, request, settle

@@ -12,6 +12,7 @@ import pytest
 import trio.testing
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.groups.classic.group import GroupState
 from flowlog.broker.groups.consumer.heartbeat import ConsumerHeartbeat
 from flowlog.broker.groups.context import FixedTopics, GroupConfig, Topic, Topics
@@ -30,7 +31,6 @@ from flowlog.broker.groups.requests import (
     SyncResult,
     WantedOffsets,
 )
-from flowlog.clock import SystemClock
 from flowlog.errors import KafkaError
 from flowlog.testing.clock import EventLoopClock
 from flowlog.testing.commit_log import MemoryCommitLog

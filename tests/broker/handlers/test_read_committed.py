@@ -18,11 +18,11 @@ import pytest
 from anyio import to_thread
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker import connection
 from flowlog.broker.handlers import fetch
 from flowlog.broker.handlers.common import context
 from flowlog.broker.replication.partition import Partition
-from flowlog.clock import SystemClock
 from flowlog.records.batch import NO_SEQUENCE, Codec
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record

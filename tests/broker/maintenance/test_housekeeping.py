@@ -13,13 +13,13 @@ import anyio
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import ExpiryTime, SystemClock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.embedded import Broker
 from flowlog.broker.maintenance.housekeeping import HOUR_MS, Housekeeping
 from flowlog.broker.server import BrokerServer
 from flowlog.broker.storage.directory_files import RECOVERY_POINTS, read_offsets
 from flowlog.broker.storage.files.os_file_system import OsFiles
-from flowlog.clock import ExpiryTime, SystemClock
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages

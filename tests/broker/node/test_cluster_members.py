@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.node import Node
-from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError
 from flowlog.testing.files import MemoryFiles
 

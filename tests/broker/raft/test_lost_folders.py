@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.records import TopicRecord, encode_record
 from flowlog.broker.node import Node
@@ -19,7 +20,6 @@ from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.directory_survey import DirectoriesError
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.partition_log import AppendOrigin
-from flowlog.clock import SystemClock
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 

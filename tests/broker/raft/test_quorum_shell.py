@@ -11,13 +11,13 @@ from unittest.mock import AsyncMock, patch
 import anyio
 import pytest
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.cluster.image_follower import ImageFollower
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.records import NoOpRecord
 from flowlog.broker.node import Node
 from flowlog.broker.raft.machine import Key, Position
 from flowlog.broker.raft.quorum import Quorum
-from flowlog.clock import SystemClock
 from flowlog.errors import KafkaError, StorageError
 from flowlog.testing.clock import ManualClock
 from flowlog.wire.fetch import FetchPartition, FetchRequest

@@ -10,6 +10,7 @@ from uuid import UUID
 import anyio
 import pytest
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.cluster.image_follower import ImageFollower
 from flowlog.broker.cluster.joining import find_cluster
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -19,7 +20,6 @@ from flowlog.broker.peers import Address
 from flowlog.broker.raft.machine import Key, VoterList
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.raft.voters import VoterHistory
-from flowlog.clock import SystemClock
 
 pytestmark = pytest.mark.anyio
 

@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
+from flowlog.base.clock import ExpiryTime
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.replication.partitions import Followed
 from flowlog.broker.storage.log_config import LogConfig
-from flowlog.clock import ExpiryTime
 from flowlog.testing.clock import ManualClock
 from tests.broker.replication.test_partitions import CLICKS, ME, OTHER, Broker
 from tests.broker.storage.small_logs import abort

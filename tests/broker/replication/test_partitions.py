@@ -11,6 +11,7 @@ import pytest
 import trio.testing
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.controller.records import (
@@ -28,7 +29,6 @@ from flowlog.broker.storage.files.names import directory_name
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
-from flowlog.clock import SystemClock
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record

@@ -25,6 +25,7 @@ from hypothesis.stateful import (
 )
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.controller.image import (
     NO_LEADER,
     MetadataImage,
@@ -47,7 +48,6 @@ from flowlog.broker.replication.partitions import Partitions, reconcile_logs
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
-from flowlog.clock import SystemClock
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record

@@ -18,7 +18,7 @@ from typing import Any
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
-from flowlog.ports import free_ports
+from flowlog.base.ports import free_ports
 from flowlog.security.authority import Authority
 from flowlog.security.sasl import MECHANISMS
 from flowlog.security.scram import SCRAMS, initial_user_line

@@ -7,12 +7,12 @@ from contextlib import AsyncExitStack
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.translation import translate
 from flowlog.broker.server import BrokerServer
 from flowlog.cli.broker import refuse_open_listener
 from flowlog.errors import ConfigError
-from flowlog.ports import free_ports
 from flowlog.wire import messages
 from tests.broker.gate.users import Guarded, User
 from tests.broker.raw_client import RawClient

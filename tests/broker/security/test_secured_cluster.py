@@ -9,10 +9,10 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.acls import Operation, Resource
+from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_ports
 from flowlog.streams.runtime.admin.app_acls import app_acls
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess

@@ -14,6 +14,7 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import ECKey, OctKey
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.config.listeners import ListenerSettings
 from flowlog.broker.embedded import Broker
 from flowlog.broker.security import bearer_tokens
@@ -22,7 +23,6 @@ from flowlog.broker.security.mechanisms import RefusedError
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.users import UserAdmin
-from flowlog.clock import SystemClock
 from flowlog.errors import ConfigError
 from flowlog.security.stores import Store
 from flowlog.security.tls import Tls, TlsSettings

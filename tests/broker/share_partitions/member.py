@@ -10,8 +10,8 @@ from uuid import UUID, uuid4
 
 import anyio
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.replication.partition import Partition
-from flowlog.clock import SystemClock
 from flowlog.records.batch import iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records

@@ -5,13 +5,13 @@ import uuid
 
 import pytest
 
+from flowlog.base.clock import SystemClock
 from flowlog.broker.storage import unread
 from flowlog.broker.storage.append_times import TICK_BITS, AppendTimes
 from flowlog.broker.storage.append_times_file import APPEND_TIMES
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.unread import unread_in
-from flowlog.clock import SystemClock
 from flowlog.records.markers import ControlType, EndTransactionMarker
 from tests.broker.storage.small_logs import batch_at
 

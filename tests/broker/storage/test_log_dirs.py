@@ -13,10 +13,10 @@ from pathlib import Path
 import anyio
 import pytest
 
+from flowlog.base.clock import JUMP_MS, PATIENCE_MS
 from flowlog.broker.storage.directory_files import CHECKPOINTS, CLEAN_MARKER
 from flowlog.broker.storage.log_directory import METADATA_TOPIC_ID
 from flowlog.broker.storage.log_manager import LogManager
-from flowlog.clock import JUMP_MS, PATIENCE_MS
 from flowlog.errors import StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
+from flowlog.base.ports import free_ports
 from flowlog.broker.storage.files.text_formats import encode_topic_id
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
-from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.e2e.exactly_once.rounds import PROPERTIES

@@ -14,8 +14,8 @@ from uuid import UUID
 import pytest
 
 import flowlog as fl
+from flowlog.base.ports import free_ports
 from flowlog.errors import ConfigError
-from flowlog.ports import free_ports
 from tests.io.databases.database import Database
 
 NOON = datetime(2026, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)

@@ -15,12 +15,12 @@ import pytest
 from confluent_kafka import Producer
 
 import flowlog as fl
+from flowlog.base.ports import free_port
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import delete_records
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.ports import free_port
 from flowlog.streams.connection.writer import Writer
 from flowlog.streams.errors import ProcessingError
 from flowlog.testing.broker_process import BrokerProcess

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.acls.authorizer import Authorizer, Rights
 from flowlog.broker.api_turns import ApiTurns
 from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.storage.stored_records import StoredRecords
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.records.batch import Buffer
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 
 from .context import RequestContext
 

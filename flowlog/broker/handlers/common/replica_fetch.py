@@ -17,13 +17,13 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
+from flowlog.base.logs import RARELY
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.parked import Parked
 from flowlog.broker.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from flowlog.broker.replication.follower_sessions import FollowerSession, Row, SessionPartition
 from flowlog.broker.replication.partition import Partition
 from flowlog.errors import KafkaError
-from flowlog.logs import RARELY
 from flowlog.wire.fetch import (
     FetchPartition,
     FetchPartitionResult,

@@ -14,6 +14,7 @@ from uuid import UUID
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import SHARE_STATE_TOPIC
 from flowlog.broker.shard_runtime.machine import CommitLog, CoordinatorRecord, LogEntry
 from flowlog.broker.shard_runtime.runtime import Decide, ShardRuntime, result_of
@@ -26,7 +27,6 @@ from flowlog.broker.share_partitions.persister import (
     check_group_id,
 )
 from flowlog.broker.storage.files.text_formats import decode_topic_id, encode_topic_id
-from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 
 from .records import SNAPSHOT

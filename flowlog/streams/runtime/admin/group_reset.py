@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from flowlog.base.text_values import plural
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.group_offsets import OffsetMove, execute_reset, plan_reset
@@ -16,7 +17,6 @@ from flowlog.streams.runtime.kafka.positions import (
     committed_positions,
     unread_partitions,
 )
-from flowlog.text_values import plural
 
 
 def plan_group_reset(

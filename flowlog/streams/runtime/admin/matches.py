@@ -15,11 +15,11 @@ from typing import Final
 
 import msgspec
 
+from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.topics import describe_topics, ids_differ
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 from flowlog.streams.runtime.ports import CommitRefusedError
 from flowlog.streams.topology.patterns import Changes, pattern_of, with_changes, with_matches

@@ -8,11 +8,11 @@ from collections.abc import Collection, Mapping
 from concurrent.futures import Future, wait
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import id_of, ids_differ, request_descriptions, topic_ids
-from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.refusals import replaced
 from flowlog.streams.topology.nodes import TableSourceNode

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
+from flowlog.base.logs import shortened
 from flowlog.client.errors import ClientError
-from flowlog.logs import shortened
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.protocols import BadRow
 from flowlog.streams.dead_letters import StepInput

@@ -11,11 +11,11 @@ from typing import Final
 
 import msgspec
 
+from flowlog.base.logs import shortened
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.logs import shortened
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
 from flowlog.streams.runtime.kafka.connector_member import ConnectorMember

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.cursor import RECORDS_DAMAGED
 from flowlog.client.direct.fetcher import Fetcher, Jump
@@ -26,7 +27,6 @@ from flowlog.client.direct.groups.member import (
 )
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
-from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.group_input import ClusterInput
 from flowlog.streams.runtime.kafka.group_protocol import CLASSIC_SETTINGS, GroupProtocol

@@ -7,10 +7,10 @@ import time
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.direct.fetcher import BEGINNING, Fetched, Fetcher, Jump
 from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.settings import ClientSettings
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import Polled, TopicPart
 
 log: Final = logging.getLogger("flowlog.streams.restore")

@@ -9,9 +9,9 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import NOT_ALLOWED, ClientError, client_error, code_of
 from flowlog.client.settings import ClientSettings, new_client
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import Committed, Polled
 
 from .sender import SILENT_BROKER_MS, to_client

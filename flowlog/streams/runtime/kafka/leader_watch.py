@@ -18,9 +18,9 @@ from itertools import cycle
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import NO_RESPONSE
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import TopicPart
 
 log: Final = logging.getLogger("flowlog.streams.group")

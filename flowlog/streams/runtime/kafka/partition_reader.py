@@ -7,10 +7,10 @@ from collections.abc import Collection, Mapping
 from itertools import groupby
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of
 from flowlog.client.permissions import Permission
 from flowlog.client.settings import ClientSettings, new_client
-from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import Polled, TopicPart
 
 from .watched_consumer import WatchedConsumer

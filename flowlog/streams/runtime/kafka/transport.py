@@ -7,9 +7,9 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
+from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.clock import SystemClock
 from flowlog.streams.runtime.admin.compaction import CompactionWatch
 from flowlog.streams.runtime.admin.matches import MatchWatch
 from flowlog.streams.runtime.admin.starting import check_start

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from flowlog.base.text_values import format_time
 from flowlog.streams.errors import StateError
 from flowlog.streams.windows.kinds import CustomWindow, HoppingWindow, SpanWindow, WindowKind
-from flowlog.text_values import format_time
 
 
 def complete_since_ms(window: WindowKind, stream_time_ms: int) -> int:

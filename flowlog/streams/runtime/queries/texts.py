@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.base.text_values import parse_time
 from flowlog.errors import ConfigError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import to_ms
 from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde
 from flowlog.streams.windows.stored import TIME_MAX_MS
-from flowlog.text_values import parse_time
 
 Time = int | str | timedelta | datetime
 """`"-1h"` and a `timedelta` are before now; an int, or a text of digits, is ms since 1970; ISO 8601."""

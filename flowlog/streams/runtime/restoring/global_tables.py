@@ -8,10 +8,10 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import TopicIdentity
-from flowlog.logs import RARELY
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of

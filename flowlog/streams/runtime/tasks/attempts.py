@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.context import Batch, Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TableMovingError

@@ -13,9 +13,9 @@ from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
-from flowlog.logs import RARELY
 from flowlog.streams.progress.plan import TaskName
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.kafka.positions import decode_position

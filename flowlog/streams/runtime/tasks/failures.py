@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flowlog.logs import shortened
+from flowlog.base.logs import shortened
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TimeAheadError
 from flowlog.streams.on_error import Dlq

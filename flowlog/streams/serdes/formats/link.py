@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
+from flowlog.base.extras import MissingExtraError
 from flowlog.errors import ConfigError
-from flowlog.extras import MissingExtraError
 from flowlog.registry.errors import InvalidSchemaError, RegistryError
 from flowlog.registry.schemas import Resolved, Schema, SchemaType, resolve
 from flowlog.registry.types import parse

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flowlog.logs import RARELY
+from flowlog.base.logs import RARELY
 from flowlog.streams.aggregates import ReadyAggregation
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text

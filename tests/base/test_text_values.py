@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowlog.base.text_values import likely_unit, parse_duration, parse_size, parse_time
 from flowlog.errors import ConfigError
-from flowlog.text_values import likely_unit, parse_duration, parse_size, parse_time
 
 NOON_MS = 1_795_348_800_000  # 2026-11-22T12:00Z
 

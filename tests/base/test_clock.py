@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flowlog.clock import JUMP_MS, PATIENCE_MS, ExpiryTime
+from flowlog.base.clock import JUMP_MS, PATIENCE_MS, ExpiryTime
 
 START_MS = 1_700_000_000_000
 MINUTE_MS = 60_000

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.logs import (
+from flowlog.base.logs import (
     ALIKE_MAX,
     ARGUMENT_MAX,
     PERIOD_S,

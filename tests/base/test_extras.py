@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.extras import MissingExtraError, require
+from flowlog.base.extras import MissingExtraError, require
 
 
 def test_a_missing_library_names_its_extra():
@@ -13,7 +13,7 @@ def test_a_missing_library_names_its_extra():
 
 
 def test_the_extra_all_has_every_extra_of_the_product():
-    project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     wanted = extras.keys() - {"all", "test", "dev", "docs", "examples"}
     assert set(extras["all"]) == {f"flowlog[{name}]" for name in wanted}

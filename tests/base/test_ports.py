@@ -3,7 +3,7 @@ import sys
 
 import pytest
 
-from flowlog.ports import LOOPBACK, free_port, free_ports
+from flowlog.base.ports import LOOPBACK, free_port, free_ports
 
 
 def test_a_preferred_port_is_used_unless_a_server_listens_on_it() -> None:

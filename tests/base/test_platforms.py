@@ -12,11 +12,11 @@ from unittest.mock import Mock
 import pytest
 
 import flowlog as fl
-from flowlog import platforms
+from flowlog.base import platforms
 from flowlog.cli.exits import error_lines
 from flowlog.errors import ConfigError
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture
