@@ -6,7 +6,7 @@ The server needs wal_level = logical, and these tables:
     CREATE TABLE sales (id bigint PRIMARY KEY, shop int NOT NULL, price numeric NOT NULL,
                         sold_at timestamptz NOT NULL DEFAULT now());
 
-pip install 'flowlog[postgres,parquet]'
+pip install '.[postgres,parquet]'    # in flowlog's checkout
 DATABASE_URL=postgresql://postgres@127.0.0.1/postgres flowlog dev examples/shop_database.py
 psql -c "INSERT INTO shops VALUES (1, 'north')" -c "INSERT INTO sales VALUES (1, 1, 9.90)"
 psql -c "SELECT * FROM revenue"

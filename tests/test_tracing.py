@@ -234,4 +234,4 @@ def test_the_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.trace", None)
     with pytest.raises(ConfigError) as raised:
         fl.tracing.enable()
-    assert raised.value.hint == "pip install 'flowlog[otel]'"
+    assert raised.value.hint == "in flowlog's checkout, run pip install '.[otel]'"

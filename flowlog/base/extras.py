@@ -23,5 +23,6 @@ def require(module: str, *, extra: str, needed_by: str, alternative: str = "") -
     except ImportError as error:
         raise MissingExtraError(
             f"{needed_by} needs the package {module}: {error}",
-            hint=f"pip install 'flowlog[{extra}]'" + (f", or {alternative}" if alternative else ""),
+            hint=f"in flowlog's checkout, run pip install '.[{extra}]'"
+            + (f", or {alternative}" if alternative else ""),
         ) from None

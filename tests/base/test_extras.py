@@ -9,7 +9,7 @@ from flowlog.base.extras import MissingExtraError, require
 def test_a_missing_library_names_its_extra():
     with pytest.raises(MissingExtraError, match=r"fl\.odd needs the package absent") as raised:
         require("absent", extra="odd", needed_by="fl.odd")
-    assert raised.value.hint == "pip install 'flowlog[odd]'"
+    assert raised.value.hint == "in flowlog's checkout, run pip install '.[odd]'"
 
 
 def test_the_extra_all_has_every_extra_of_the_product():
