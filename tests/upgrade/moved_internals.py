@@ -9,7 +9,7 @@ from importlib import import_module
 
 import pytest
 
-MODULES = r"flowlog\.streams\.(?:runtime|topology|serdes|operators|state|windows)\.[\w.]+"
+MODULES = r"flowlog\.streams\.(?:runtime|topology|serdes|operators|state|windows|progress)\b[\w.]*"
 
 for name in ("clock", "logs", "ports"):  # The releases' fixtures import these internal modules.
     sys.modules[f"flowlog.{name}"] = import_module(f"flowlog.base.{name}")
@@ -32,7 +32,9 @@ def pytest_runtest_call(item):
         return (yield)
     except (AttributeError, ImportError, NameError, TypeError) as error:
         place = pytest.ExceptionInfo.from_exception(error).traceback[-1]
-        is_internal = re.search(rf"\._sandbox|Sandbox\(|{MODULES}", str(place.frame.code.source()))
+        imported = re.findall(rf"from {MODULES} import (\w+)", item.path.read_text())
+        internal = "|".join([r"\._[a-z]", "[Ss]andbox", MODULES, *imported])
+        is_internal = re.search(internal, str(place.frame.code.source()))
         if place.path == item.path and (is_internal or isinstance(error, NameError)):
             pytest.skip(f"it uses an internal name: {error}")
         raise

@@ -1,16 +1,18 @@
 """Runs brokers and workers of a released commit, or of the working tree."""
 
+import json
 import os
 import subprocess
 import sys
 import time
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.request import urlopen
 
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
-FIRST, SECOND, TREE = "f987fd9", "b95a1ce7", "tree"
+FIRST, SECOND, THIRD, TREE = "f987fd9", "b95a1ce7", "02b56778", "tree"
 WAIT_S = 120
 QUICK = {
     "offsets.topic.num.partitions": "2",
@@ -25,9 +27,25 @@ def command(release):
     return str(Path(os.environ["FLOWLOG_RELEASES"], release, "bin", "flowlog"))
 
 
-def broker(release, data_dir, properties=QUICK, port=0):
-    instead_of_python = ["sh", "-c", 'shift 3; exec "$0" "$@"', command(release)]
-    process = BrokerProcess(data_dir, properties, prefix=instead_of_python)
+def run(*arguments, **options):
+    """What a command prints. The command must succeed."""
+    done = subprocess.run(arguments, capture_output=True, text=True, timeout=900, **options)
+    assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-8000:]
+    return done.stdout
+
+
+def flowlog(release, *arguments, **options):
+    return run(command(release), *arguments, **options)
+
+
+def python(release, *arguments, **options):
+    return run(Path(command(release)).with_name("python"), *arguments, **options)
+
+
+def broker(release, data_dir, properties=QUICK, port=0, **options):
+    script = 'until [ "$1" = broker ]; do shift; done; exec "$0" "$@"'
+    instead_of_python = ["sh", "-c", script, command(release)]
+    process = BrokerProcess(data_dir, properties, prefix=instead_of_python, **options)
     process.port = port
     return process
 
@@ -49,6 +67,17 @@ class WorkerProcess:
     @property
     def log(self):
         return self._log.read_text()
+
+    def get(self, path):
+        with urlopen(f"http://{self.http}/v1/{path}", timeout=WAIT_S) as response:
+            return json.load(response)
+
+    def rows(self, table):
+        """The table's values by key, or the reason why the worker does not serve them yet."""
+        try:
+            return {row["key"]: row["value"] for row in self.get(f"tables/{table}")["entries"]}
+        except OSError as error:
+            return str(error)
 
     def wait_until(self, get, wanted=True):
         deadline = time.monotonic() + WAIT_S

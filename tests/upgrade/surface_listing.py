@@ -4,7 +4,7 @@ It runs under every release, so it may only rely on what all of them have.
 
     python surface_listing.py [MODULE:NAME ...]
 
-Public Python names are those of `flowlog`, the modules in `PUBLIC_MODULES`, the names in the
+Public Python names are those of `flowlog`, `PUBLIC_MODULES` and `PUBLIC_PACKAGES`, the names in the
 arguments, and the classes that their functions return, with all members without an underscore.
 """
 
@@ -15,6 +15,7 @@ import re
 import sys
 import typing
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from unittest.mock import MagicMock
 
@@ -23,6 +24,7 @@ import click
 import flowlog
 
 PUBLIC_MODULES = ("flowlog.errors", "flowlog.streams.errors", "flowlog.streams.testing")
+PUBLIC_PACKAGES = ("flowlog.io", "flowlog.testing")
 SPECIAL_METHODS = (
     *("__call__", "__getitem__", "__contains__", "__len__", "__iter__"),
     *("__enter__", "__aenter__", "__aiter__", "__await__"),
@@ -59,11 +61,23 @@ def _entry_points(imports):
         for name, value in vars(import_module(module)).items():
             if name[0] != "_" and inspect.isclass(value) and value.__module__ == module:
                 yield module, name
+    for module in filter(_exists, PUBLIC_PACKAGES):
+        package = import_module(module)
+        for name in dir(package):
+            if name[0] != "_" and getattr(getattr(package, name), "__module__", "").startswith(
+                "flowlog"
+            ):
+                yield module, name
     plugin = import_module("flowlog.testing.pytest_plugin")
     yield from ((plugin.__name__, name) for name in vars(plugin) if name.startswith("flowlog_"))
     yield "flowlog.testing.broker_process", "BrokerProcess"  # what a fixture gives
     yield "flowlog.streams.testing", "Record"  # defined elsewhere, and still imported from there
     yield from (text.split(":") for text in imports)
+
+
+def _exists(package):
+    """Whether this release has the package."""
+    return find_spec(package) is not None
 
 
 def _members(cls):
@@ -101,8 +115,21 @@ def _signature(value):
         "parameters": [
             {"name": one.name, "kind": one.kind.name, "default": _default(one)}
             for one in parameters
+        ]
+        + [
+            {"name": name, "kind": "KEYWORD_ONLY", "default": "..."}
+            for one in parameters
+            for name in _unpacked_names(one, value)
         ],
     }
+
+
+def _unpacked_names(parameter, function):
+    """The keywords that `**options: Unpack[Options]` stands for."""
+    found = re.match(r"Unpack\[(\w+)", str(parameter.annotation))
+    if not found or not inspect.isfunction(function):
+        return []
+    return list(_resolve(found[1], inspect.unwrap(function)).__annotations__)
 
 
 def _default(parameter):
@@ -182,7 +209,7 @@ def _range(choices, low, high):
     return {"choices": list(choices), "low": low, "high": high}
 
 
-def routes():
+def worker_routes():
     """Each route of a worker, and each query parameter that their module reads."""
     [path] = Path(flowlog.__file__).parent.rglob("http_routes.py")
     name = path.relative_to(Path(flowlog.__file__).parent.parent).with_suffix("")
@@ -196,6 +223,41 @@ def routes():
     key = getattr(module, "KEY_PARAMETERS", ("since",))
     found |= {f"GET /v1/tables/{{table}}?{name}=": None for name in table}
     return found | {f"GET /v1/tables/{{table}}/{{key}}?{name}=": None for name in key}
+
+
+def console_routes():
+    if not _exists("flowlog.console"):
+        return {}
+    from flowlog.console.app import Console
+
+    def lines(prefix, routes):
+        for route in routes:
+            yield from lines(prefix + route.path, getattr(route, "routes", ()))
+            for method in getattr(route, "methods", ()):
+                yield f"console {method} {prefix}{route.path}"
+
+    return dict.fromkeys(lines("", Console(MagicMock())._app.routes))
+
+
+def registry_routes():
+    if not _exists("flowlog.registry"):
+        return {}
+    from flowlog.registry.server.routes import _ROUTES
+
+    return {f"registry {method} /{path}": None for path in _ROUTES for method in _ROUTES[path]}
+
+
+def file_keys():
+    """The tables and keys of `flowlog.toml`. Those of `[broker]` are the broker's settings."""
+    if not _exists("flowlog.config"):
+        return {}
+    from flowlog.client.properties import COMMON
+    from flowlog.config.file import SECTIONS
+    from flowlog.config.sections import HTTP_VARIABLES, WORKER_VARIABLES
+
+    keys = {"client": COMMON, "worker": WORKER_VARIABLES, "http": HTTP_VARIABLES}
+    found = {f"flowlog.toml [{table}]": None for table in SECTIONS}
+    return found | {f"flowlog.toml [{table}] {key}": None for table in keys for key in keys[table]}
 
 
 def settings():
@@ -218,7 +280,7 @@ if __name__ == "__main__":
     listing = {
         "python": python_names(sys.argv[1:]),
         "commands": commands(),
-        "routes": routes(),
-        "settings": settings(),
+        "routes": worker_routes() | console_routes() | registry_routes(),
+        "settings": settings() | file_keys(),
     }
     json.dump(listing, sys.stdout, indent=1)

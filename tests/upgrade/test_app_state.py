@@ -6,7 +6,6 @@ import struct
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing
 from pathlib import Path
-from urllib.request import urlopen
 from uuid import UUID
 
 import pytest
@@ -19,7 +18,7 @@ from flowlog.client.offsets import Partition, end_offsets, partitions_of
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records
-from tests.upgrade.releases import FIRST, SECOND, TREE, WAIT_S, broker, worker
+from tests.upgrade.releases import FIRST, SECOND, THIRD, TREE, WAIT_S, broker, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "shop.py"
 BUYERS = range(6)
@@ -144,11 +143,6 @@ def _window(key):
     return (struct.unpack(">q", key[-8:])[0] - START_MS) // 10_000
 
 
-def get(running, path):
-    with urlopen(f"http://{running.http}/v1/tables/{path}", timeout=WAIT_S) as response:
-        return json.load(response)
-
-
 def begin(shop, release):
     shop.set_users(-2, {0: "Ada", 1: "Alan", 2: "Bob", 3: "Cy"})
     shop.sell(0, 5, 12, 18, 25)
@@ -164,17 +158,17 @@ def go_on(shop, running):
     shop.sell(31, 45, 100)
     shop.check(running)
     total = sum(cents for _, buyer, cents in shop.sales if buyer == 2)
-    assert get(running, f"by-uuid/{UUID(int=2)}")["value"] == total
-    assert get(running, "by-newtype/c2")["value"] == total
-    users = {row["key"]: row["value"] for row in get(running, "shop-users")["entries"]}
+    assert running.get(f"tables/by-uuid/{UUID(int=2)}")["value"] == total
+    assert running.get("tables/by-newtype/c2")["value"] == total
+    users = running.rows("shop-users")
     assert users == {str(buyer): user for buyer, user in shop.users.items() if user}
 
 
 @pytest.mark.parametrize("state", ["kept", "deleted"])
-@pytest.mark.parametrize("release", [FIRST, SECOND])
+@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD])
 def test_an_app_and_its_broker_go_on_after_a_stop(release, state, tmp_path):
     with broker(release, tmp_path / "data") as old:
-        shop = Shop(old.bootstrap, tmp_path, joins=release == SECOND)
+        shop = Shop(old.bootstrap, tmp_path, joins=release != FIRST)
         with closing(shop):
             begin(shop, release)
         if state == "kept":  # As retention does: only the local store has these rows.
@@ -238,11 +232,12 @@ def test_a_worker_waits_for_those_of_the_first_release_to_stop(tmp_path):
                 go_on(shop, new)
 
 
-def test_workers_of_the_second_release_are_replaced_one_by_one(tmp_path):
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_workers_are_replaced_one_by_one(release, tmp_path):
     with broker(TREE, tmp_path / "data") as server, ExitStack() as stack:
         shop = stack.enter_context(closing(Shop(server.bootstrap, tmp_path, joins=True)))
         shop.set_users(-2, {0: "Ada", 1: "Alan", 2: "Bob"})
-        workers = {at: stack.enter_context(shop.worker(SECOND, at)) for at in ("one", "two")}
+        workers = {at: stack.enter_context(shop.worker(release, at)) for at in ("one", "two")}
         shop.sell(0, 5)
         shop.check(workers["one"])
         for second, place in ((12, "one"), (22, "two")):

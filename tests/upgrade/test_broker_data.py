@@ -16,7 +16,7 @@ from flowlog.client.topics import NewTopic, create_topic, delete_records, delete
 from flowlog.streams.runtime.kafka.ranges import read_ranges
 from flowlog.testing.cluster_process import REPLICATED
 from tests.e2e.waiting import wait_until
-from tests.upgrade.releases import FIRST, SECOND, TREE, WAIT_S, broker
+from tests.upgrade.releases import FIRST, SECOND, THIRD, TREE, WAIT_S, broker
 
 SETTINGS = {"retention.ms": "-1", "max.message.bytes": "2000000"}
 LOG = Partition("log", 0)
@@ -54,7 +54,7 @@ def offsets(cluster):
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-@pytest.mark.parametrize("release", [FIRST, SECOND])
+@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD])
 def test_topics_settings_offsets_and_transactions_are_kept(release, end, tmp_path):
     with broker(release, tmp_path) as old:
         cluster = connect(old.bootstrap)
@@ -86,7 +86,8 @@ def test_topics_settings_offsets_and_transactions_are_kept(release, end, tmp_pat
         assert offsets(cluster) == [(3, "note")]
 
 
-def test_a_cluster_of_three_is_upgraded_while_it_takes_records(tmp_path):
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_a_cluster_of_three_is_upgraded_while_it_takes_records(release, tmp_path):
     ports = dict(enumerate(free_ports(3), 1))
     voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in ports.items())
     bootstrap = ",".join(f"127.0.0.1:{port}" for port in ports.values())
@@ -107,7 +108,7 @@ def test_a_cluster_of_three_is_upgraded_while_it_takes_records(tmp_path):
             assert producer.flush(WAIT_S) == 0
             sent.append(value)
 
-        brokers = {node: node_of(SECOND, node) for node in ports}
+        brokers = {node: node_of(release, node) for node in ports}
         with ThreadPoolExecutor(3) as threads:
             list(threads.map(lambda process: process.start(), brokers.values()))
         cluster, sent = connect(bootstrap), []

@@ -9,7 +9,7 @@ from flowlog.client.committed import committed_entries
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from tests.e2e.running_worker import producing, read_committed
-from tests.upgrade.releases import SECOND, TREE, WAIT_S, broker, worker
+from tests.upgrade.releases import SECOND, THIRD, TREE, WAIT_S, broker, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "clicks.py"
 
@@ -44,6 +44,19 @@ class Clicks:
     def commit_fields(self):
         entries = committed_entries(self.cluster, "clicks.v2")
         return {name for entry in entries for name in json.loads(entry.metadata)} & {"f", "df"}
+
+
+def test_the_logs_of_definitions_versions_and_matches_are_read(tmp_path):
+    with broker(TREE, tmp_path / "data") as server:
+        clicks = Clicks(server.bootstrap, tmp_path)
+        with clicks.worker(THIRD) as old:
+            clicks.count_in_new_topic(old)
+            old.stop()
+        assert clicks.commit_fields() == {"df"}
+        assert "windows changed from tumbling(1d)" in clicks.refusal(window="1h")
+        assert "version 2 of clicks has taken over" in clicks.refusal(version="1")
+        with clicks.worker(TREE) as new:
+            clicks.count_in_new_topic(new)
 
 
 def test_both_releases_go_on_from_each_others_commits_and_a_changed_app_is_refused(tmp_path):

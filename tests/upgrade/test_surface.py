@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 from functools import cache
 from pathlib import Path
@@ -12,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.upgrade.moved_internals import guard_imports
+from tests.upgrade.releases import FIRST, SECOND, THIRD, run
 from tests.upgrade.surface_changes import breaks
 
 RELEASES = Path(os.environ.get("FLOWLOG_RELEASES", "")).absolute()
-COMMITS = ("f987fd9", "b95a1ce7")
+COMMITS = (FIRST, SECOND, THIRD)
 HERE = Path(__file__).parent
 
 HARMLESS = {
@@ -40,14 +40,9 @@ OUTDATED_TESTS = {
         "test_a_state_that_could_not_be_read_again_is_not_committed": "its infinity can be stored",
         "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
     },
+    "02b56778": {},
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
-
-
-def run(*command, cwd):
-    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=900)
-    assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-8000:]
-    return done.stdout
 
 
 def documented_imports(commit):
@@ -74,6 +69,16 @@ def test_nothing_is_removed_or_narrowed(commit, part):
     assert len(old[part]) > 10
     found = breaks(old[part], new[part])
     assert [line for line in found if not any(re.match(one, line) for one in HARMLESS)] == []
+
+
+def test_the_listing_has_connectors_test_tools_routes_and_file_keys():
+    old, _ = listings(THIRD)
+    assert {name for part in old.values() for name in part} >= {
+        *("flowlog.io.parquet", "SinkRun.partitions", "flowlog.testing.check_sink"),
+        *("console POST /api/v1/letters/replay", "registry PUT /config/*"),
+        *("flowlog.toml [worker] transport", "flowlog.toml [client] sasl.password.file"),
+    }
+    assert "settle" in [one["name"] for one in old["python"]["flowlog.io.files"]["parameters"]]
 
 
 def test_a_removed_flag_is_noticed():
@@ -103,9 +108,11 @@ def test_the_tests_of_the_public_api_and_the_examples_pass(commit, tmp_path):
     for path in files:
         guard_imports(path)
     shutil.copy(HERE / "moved_internals.py", copy)
+    # This helper is made of internals, so only the working tree's version fits.
+    shutil.copy(HERE.parent / "streams" / "sandbox.py", copy / "tests" / "streams")
     report = run(
         *(sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"),
-        *("-p", "moved_internals", "-rfs"),
+        *("-p", "moved_internals", "-rfs", *["--hypothesis-profile=fixed"] * (commit != FIRST)),
         *("-W", "ignore::DeprecationWarning", "-W", "ignore::FutureWarning"),
         *("-k", " and ".join(f"not {name}" for name in OUTDATED_TESTS[commit])),
         *files,

@@ -1,4 +1,4 @@
-"""Open sessions, pending timers and both sides of joins go on from what the second release stored."""
+"""Open sessions, pending timers and both sides of joins go on from what a release stored."""
 
 import json
 import shutil
@@ -14,7 +14,7 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from tests.e2e.running_worker import producing
-from tests.upgrade.releases import SECOND, TREE, broker, worker
+from tests.upgrade.releases import SECOND, THIRD, TREE, broker, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "desk.py"
 START_MS = 1_780_000_000_000
@@ -85,16 +85,17 @@ def check(bootstrap, running, wanted):
 
 
 @pytest.mark.parametrize("state", ["kept", "deleted"])
-def test_sessions_timers_and_joins_go_on_after_a_stop(state, tmp_path):
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_sessions_timers_and_joins_go_on_after_a_stop(release, state, tmp_path):
     folder = tmp_path / "worker"
-    with broker(SECOND, tmp_path / "data") as old:
+    with broker(release, tmp_path / "data") as old:
         cluster = Cluster(ClientSettings(bootstrap=old.bootstrap))
         for name in [*BEFORE, *(f"out-{name}" for name in WRITTEN_BEFORE)]:
             count = 3 if name in ("customers", "invoices") else 1
             create_topic(cluster, NewTopic(name, count, -1, {"retention.ms": "-1"}))
         del cluster
         send(old.bootstrap, BEFORE)
-        with worker(SECOND, PROGRAM, old.bootstrap, folder, {}) as running:
+        with worker(release, PROGRAM, old.bootstrap, folder, {}) as running:
             check(old.bootstrap, running, WRITTEN_BEFORE)
             running.stop()
     if state == "deleted":

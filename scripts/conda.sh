@@ -1,0 +1,22 @@
+# Sourced by the scripts whose tests need other projects' programs.
+
+# conda_install FOLDER PROGRAM PACKAGE...: install from conda-forge, unless the folder has the program.
+conda_install() {
+  local folder=$PWD/$1 program=$2
+  shift 2
+  [[ -x $folder/bin/$program ]] && return
+  command -v micromamba > /dev/null || {
+    echo "these tests need $*, or micromamba to install that" >&2
+    exit 2
+  }
+  micromamba create --yes --quiet --prefix "$folder" --channel conda-forge "$@"
+}
+
+# Put PostgreSQL 18 at the end of the PATH, and name its folder for the tests that need that version.
+newest_postgres() {
+  if [[ -z ${FLOWLOG_TEST_NEWEST_POSTGRES:-} ]]; then
+    conda_install .venv-servers-postgres initdb postgresql=18
+    export FLOWLOG_TEST_NEWEST_POSTGRES=$PWD/.venv-servers-postgres/bin
+  fi
+  export PATH=$PATH:$FLOWLOG_TEST_NEWEST_POSTGRES
+}

@@ -1,0 +1,75 @@
+"""An app with what the third release adds: connectors, schemas and dead letters.
+
+Numbers come from four sources, and go to three targets. All paths start at the folder in DEPOT.
+"""
+
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+
+import flowlog as fl
+
+HOME, DATABASE = Path(os.environ["DEPOT"]), os.environ["DEPOT_DATABASE"]
+CATALOG = {"uri": f"sqlite:///{HOME}/catalog.db", "warehouse": f"file://{HOME}/warehouse"}
+
+
+@dataclass
+class Parcel:
+    id: int
+    origin: str
+
+
+@dataclass
+class Delivery:
+    number: int
+    origin: str
+    price: Decimal
+    at: datetime
+
+
+app = fl.App("depot", partitions=2, on_error=fl.dlq())
+parcels = app.topic("parcels", value=fl.avro(Parcel))
+
+
+@app.source("counter")
+def counter(position: int | None) -> Iterator[tuple[Parcel, int]]:
+    number = position or 0
+    while True:
+        while (HOME / f"counter-{number + 1}").exists():
+            number += 1
+            yield Parcel(number, "function"), number
+        time.sleep(0.1)
+
+
+def keyed(parcel: Parcel) -> fl.Rec[str, Parcel]:
+    return fl.rec(parcel, key=parcel.origin)
+
+
+sources = [
+    counter,
+    app.source("files", fl.io.files(HOME / "*.csv", value=Parcel, settle="100ms")),
+    app.source("lines", fl.io.tail(HOME / "parcels.log", value=Parcel)),
+    app.source("rows", fl.io.postgres(DATABASE, table="parcels", value=Parcel)),
+]
+for place, source in enumerate(sources):
+    app.stream(source, name=f"keyed-{place}", to=parcels)(keyed)
+
+
+@app.stream(parcels)
+def deliveries(parcel: Parcel) -> Delivery:
+    if parcel.id == 2 and not (HOME / "repaired").exists():
+        raise ValueError("the second parcel is damaged")
+    at = datetime(2026, 1, parcel.id, tzinfo=UTC)
+    return Delivery(parcel.id, parcel.origin, Decimal(parcel.id) / 4, at)
+
+
+totals = app.table(deliveries, name="totals", agg=fl.agg(total=fl.sum("number")))
+
+deliveries.to(fl.io.sql(DATABASE, table="deliveries", key=()))
+deliveries.to(fl.io.parquet(HOME / "archive", max_age="200ms", key=()))
+deliveries.to(fl.io.iceberg("lake", "depot.rows", properties=CATALOG, max_age="200ms", key=()))
+totals.to(fl.io.sql(f"sqlite:///{HOME}/totals.db", table="totals", key="origin"))
