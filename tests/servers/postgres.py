@@ -33,6 +33,13 @@ def programs_folder() -> Path:
     return Path(found).resolve().parent
 
 
+def newest_programs_folder() -> Path:
+    """The programs of PostgreSQL 18. Raises UnavailableError outside `scripts/test-servers`."""
+    if folder := os.environ.get("FLOWLOG_TEST_NEWEST_POSTGRES"):
+        return Path(folder).resolve()
+    raise UnavailableError("set FLOWLOG_TEST_NEWEST_POSTGRES to the bin folder of PostgreSQL 18")
+
+
 class PostgresServer:
     """A context manager. The user and the database are `postgres`, without a password.
 
@@ -45,8 +52,9 @@ class PostgresServer:
         settings: Mapping[str, str] | None = None,
         *,
         wal_level: Literal["replica", "logical"] = "replica",
+        newest: bool = False,
     ) -> None:
-        self._programs = programs_folder()
+        self._programs = newest_programs_folder() if newest else programs_folder()
         [self.port] = free_ports(1)
         self.url = f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
         self._settings = {

@@ -1,6 +1,6 @@
 """`fl.io.postgres`: a source that reads a table's rows, and then its changes.
 
-`reading` leads through the steps. `catalog` checks the table and makes the publication and the slot.
+`reading` leads through the steps. `catalog` checks the table, and `publishing` prepares it.
 `snapshot` and `replication` give the cells of rows as text, which `records` decodes. `progress` is
 what is stored, and `connection` talks to the server.
 """
@@ -38,7 +38,8 @@ def postgres(
     """Read a table of PostgreSQL: its rows, then each change exactly once, keyed by the primary key.
 
     The server needs `wal_level = logical`. The source creates a publication and a replication slot.
-    If it reads columns of variable length, it also sets the table's replica identity to FULL.
+    If it reads columns of variable length, it also sets the table's replica identity to FULL,
+    unless PostgreSQL would then refuse the table's updates.
 
     Args:
         url: as in `postgresql://user:password@host/shop`.

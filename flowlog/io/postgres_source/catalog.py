@@ -1,15 +1,13 @@
-"""Checks the server and the table, and creates the publication and the slot."""
+"""Checks the server, the table, the publication and the slot."""
 
 from __future__ import annotations
 
-import logging
 import re
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-import psycopg
 from psycopg.sql import Identifier
 
 from flowlog.streams.connectors.protocols import ConnectorError
@@ -17,11 +15,9 @@ from flowlog.streams.connectors.protocols import ConnectorError
 from .connection import Connection, one_row
 from .progress import START_ANEW, Origin
 
-log: Final = logging.getLogger("flowlog.streams.connectors")
-
 _NAME_LENGTH_MAX: Final = 63
 _TABLE: Final = """
-SELECT oid, oid::regclass::text, relreplident::text,
+SELECT oid, oid::regclass::text,
     relkind = 'r' AND relpersistence = 'p'
         AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = pg_class.oid),
     ARRAY(
@@ -79,7 +75,6 @@ class Table:
     name: str
     columns: Sequence[Column]
     key: Sequence[Column]
-    needs_full_identity: bool
 
     @property
     def key_places(self) -> list[int]:
@@ -122,14 +117,17 @@ def describe(
     wanted = Identifier(*path).as_string(connection)
     if not (row := one_row(connection, _TABLE, wanted)):
         raise ConnectorError(f"there is no table {wanted}", hint="a schema goes into schema=")
-    oid, name, identity, is_plain, key = row
+    oid, name, is_plain, key = row
     if not is_plain:
         raise ConnectorError(
             f"{name} is not a plain table",
             hint="views, unlogged tables, and tables with partitions or children cannot be followed",
         )
     if not key:
-        raise ConnectorError(f"table {name} needs a primary key that is not deferrable")
+        raise ConnectorError(
+            f"table {name} needs a primary key that is not deferrable",
+            hint="if the table is in a publication, PostgreSQL may refuse updates until it has one",
+        )
     if sorted(key) != sorted(key_names):
         raise ConnectorError(
             f"the primary key of {name} is ({', '.join(key)}), not ({', '.join(key_names)})",
@@ -142,30 +140,7 @@ def describe(
                 f"table {name} has no column {field!r}, or it is a generated one",
                 hint="each field of value= must be a stored column",
             )
-    # An update leaves out large values that it does not change. Only the whole old row has them.
-    # A column that is too short for them may be made longer.
-    has_large = any(found[one].may_be_large for one in fields if one not in key)
-    needs_full = identity != "f" and (has_large or identity != "d")
-    return Table(oid, name, [found[one] for one in fields], [found[one] for one in key], needs_full)
-
-
-def publish(connection: Connection, table: Table, slot: str) -> None:
-    """Set the replica identity, and create the publication if it is missing."""
-    statements = []
-    if table.needs_full_identity:
-        statements.append(f"ALTER TABLE {table.name} REPLICA IDENTITY FULL")
-    if not one_row(connection, "SELECT 1 FROM pg_publication WHERE pubname = %s", slot):
-        statements.append(f'CREATE PUBLICATION "{slot}" FOR TABLE {table.name}')
-    if not statements:
-        return
-    script = "; ".join(statements)
-    try:
-        with connection.transaction():
-            # The table's other users queue up behind a statement that waits for its lock.
-            connection.execute(f"SET LOCAL lock_timeout = '1s'; {script}")
-    except psycopg.errors.InsufficientPrivilege as error:
-        raise ConnectorError(str(error), hint=f"ask the table's owner to run: {script}") from None
-    log.info("ran %s", script)
+    return Table(oid, name, [found[one] for one in fields], [found[one] for one in key])
 
 
 def origin_of(connection: Connection, table: Table, slot: str, system_id: str) -> Origin:

@@ -159,7 +159,7 @@ class Decoder:
             if cells[at] is _UNCHANGED:
                 if old is None or not isinstance(old[at], bytes):
                     raise self._error(
-                        f"has lost REPLICA IDENTITY FULL, so an update lacks {column.name!r}"
+                        f"does not have REPLICA IDENTITY FULL, so an update lacks {column.name!r}"
                     )
                 cells[at] = old[at]
         return cells

@@ -12,7 +12,7 @@ import msgspec
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError, SourceRun
 from flowlog.streams.serdes.fields import fields_of
 
-from . import catalog, snapshot
+from . import catalog, publishing, snapshot
 from .connection import Chunks, Command, Connection, connect, one_row, translated
 from .pgoutput import Decoder, status_message
 from .progress import Origin, Progress
@@ -46,6 +46,7 @@ class _Reader:
         self._maker = RecordMaker(connection, self._table, source)
         self._confirmed_lsn = 0
         """The `lsn` of the last progress that is committed."""
+        self._logged_refusal = ""
 
     def read(self) -> Chunks:
         connection, positions = self._connection, self._run.positions
@@ -53,7 +54,7 @@ class _Reader:
         with connect(self._source.url, replication="database") as replication:
             (system_id, *_) = one_row(replication, "IDENTIFY_SYSTEM")
             if not positions:
-                catalog.publish(connection, self._table, self._slot)
+                publishing.publish(connection, self._table, self._slot)
                 origin = catalog.origin_of(connection, self._table, self._slot, system_id)
                 yield from self._create_slot(replication)
                 progress = Progress(catalog.slot_lsn(connection, self._slot) or 0)
@@ -79,6 +80,10 @@ class _Reader:
         table = self._describe()
         now = catalog.origin_of(self._connection, table, self._slot, system_id)
         catalog.check_origin(table, origin, now)
+        refusal = publishing.why_writes_fail(self._connection, table)
+        if refusal and refusal != self._logged_refusal:
+            log.error("PostgreSQL refuses updates or deletes of %s: %s", table.name, refusal)
+        self._logged_refusal = refusal
 
     def _create_slot(self, replication: Connection) -> Chunks:
         if catalog.slot_lsn(self._connection, self._slot) is None:
