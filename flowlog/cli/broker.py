@@ -53,10 +53,12 @@ def broker_properties(
     Raises:
         ConfigError: the file cannot be read or holds something that is not a setting.
     """
-    from flowlog.broker.config.translation import translate
+    from flowlog.broker.config.translation import translate, without_replaced_quorum
 
     from_file = {} if file is None else read_file(file, environ, profile)
-    return translate(from_file, [*prefixed_variables(environ, _PREFIX).items(), *given]).logged()
+    given = list(given)
+    variables = without_replaced_quorum(prefixed_variables(environ, _PREFIX), dict(given))
+    return translate(from_file, [*variables.items(), *given]).logged()
 
 
 def read_file(path: Path, environ: Mapping[str, str], profile: str = "") -> dict[str, str]:
@@ -105,7 +107,11 @@ def _is_toml(path: Path, text: str) -> bool:
 
 def _toml_settings(file: ConfigFile) -> dict[str, str]:
     """The profile over `[broker]`. Relative paths start at the file's folder."""
-    settings = {name: text for layer in file.layers("broker") for name, text in layer.items()}
+    from flowlog.broker.config.translation import without_replaced_quorum
+
+    settings: dict[str, str] = {}
+    for layer in file.layers("broker"):
+        settings = without_replaced_quorum(settings, layer) | layer
     for name in settings:
         if name.endswith((".location", ".file")):
             settings[name] = file.located(settings[name])
@@ -160,7 +166,7 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
 @click.option(
     "--join",
     metavar="HOST:PORT,...",
-    help="Join the cluster that these nodes belong to.",
+    help="Join the cluster that these nodes belong to, whatever voters the settings list.",
 )
 @click.option(
     "--http",
@@ -213,6 +219,8 @@ def command(
         raise click.UsageError("--voters and --join are mutually exclusive")
     children.end_with_parent()
     given = [parse_property(text) for text in properties]
+    if join:
+        given = [(name, text) for name, text in given if name != "controller.quorum.voters"]
     given += _flags(
         node_id=node_id,
         listen=listen,

@@ -290,7 +290,8 @@ _OWN = [
         "controller.quorum.bootstrap.servers",
         ConfigType.LIST,
         "",
-        "Nodes of the cluster to join, as host:port; used to discover the metadata quorum.",
+        "Nodes of the cluster to join, as host:port; used to discover the metadata quorum."
+        " It replaces voters from a source of lower precedence, as --join does those of a file.",
     ),
     ConfigKey(
         "broker.session.timeout.ms",

@@ -67,6 +67,7 @@ def translate_listeners(
     is_simple = _is_simple(settings)
     if controller_names(settings):
         yield from _translate_quorum(settings, from_file, is_simple, has_own_quorum=has_own_quorum)
+    yield from _join_before_founding(settings)
     if is_simple:
         _agree_on_name(settings)
     yield from _fill_in_hosts(settings)
@@ -110,6 +111,15 @@ def _translate_quorum(
     names_controllers = any(map(is_own, entries)) if has_own_quorum else bool(entries)
     if is_simple and not names_controllers:
         yield from _drop_controller_listeners(settings)
+
+
+def _join_before_founding(settings: Settings) -> Notes:
+    """An only voter with an empty folder would found a cluster beside the one that it should join."""
+    voters, join = (words(settings.get(key, "")) for key in QUORUM)
+    if join and len(voters) == 1:
+        node_id, _, address = voters[0].partition("@")
+        if node_id == settings.get("node.id", "1") and address not in join:
+            yield f"{VOTERS}={settings.pop(VOTERS)} is ignored: this node joins {', '.join(join)}"
 
 
 def _drop_controller_listeners(settings: Settings) -> Notes:

@@ -18,7 +18,7 @@ from flowlog.errors import ConfigError
 from .broker_keys import BROKER_KEYS
 from .keys import find_key
 from .listener_translation import QUORUM, moved_listener, translate_listeners
-from .listeners import ADVERTISED, CONTROLLER_NAMES, LISTENERS, PREFIX, words
+from .listeners import ADVERTISED, LISTENERS, PREFIX, words
 from .security_keys import MECHANISMS, PER_LISTENER, UNSET_IF_EMPTY
 from .unused_keys import IGNORED_KEYS, find_refused
 
@@ -49,9 +49,7 @@ def translate(given: Mapping[str, str], overrides: Iterable[tuple[str, str]] = (
     """
     overrides = list(overrides)
     has_own_quorum = any(name in QUORUM for name, _ in overrides)
-    result = Translation(dict(given))
-    if has_own_quorum and given.get(CONTROLLER_NAMES):
-        result.settings = {name: text for name, text in given.items() if name not in QUORUM}
+    result = Translation(without_replaced_quorum(given, dict(overrides)))
     for name, text in overrides:
         is_address = name in (LISTENERS, ADVERTISED)
         result.settings[name] = moved_listener(result.settings, name, text) if is_address else text
@@ -69,6 +67,15 @@ def translate(given: Mapping[str, str], overrides: Iterable[tuple[str, str]] = (
     if roles == ["broker"] and not any(result.settings.get(name) for name in QUORUM):
         raise ConfigError("process.roles=broker needs a cluster to join", hint=CLUSTER_HINT)
     return result
+
+
+def without_replaced_quorum(lower: Mapping[str, str], higher: Mapping[str, str]) -> dict[str, str]:
+    """The settings of `lower`, without its quorum if a source of higher precedence names one.
+
+    Voters and nodes to join are two ways to name the quorum, so either overrides both.
+    """
+    is_replaced = any(higher.get(name, "").strip() for name in QUORUM)
+    return {name: text for name, text in lower.items() if not (is_replaced and name in QUORUM)}
 
 
 def _check_keys(result: Translation) -> None:
