@@ -1,7 +1,7 @@
 """Backups of a running cluster, and the data directory that is made from one.
 
 `taking` runs a backup: `cut` chooses the instant, `copying` copies each partition up to it.
-`manifest` is the format, `target` the backups in one `Store`, and `restoring` reads one back.
+`manifest` is the format, `target` the backups in one `ObjectStore`, and `restoring` reads one back.
 """
 
 from __future__ import annotations

@@ -19,6 +19,7 @@ from uuid import uuid4
 from crc32c import crc32c
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.object_store import ObjectStore, Upload
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.permissions import Permission
 from flowlog.client.wire_client import WireClient, check
@@ -29,7 +30,6 @@ from flowlog.wire import messages
 from .cut import LogCut
 from .errors import DisturbedError
 from .manifest import DATA, PartitionCopy, Piece
-from .store import Store, Upload
 
 FETCH: Final = 1
 FETCH_VERSIONS: Final = (13, 13)
@@ -90,7 +90,7 @@ def read_run(records: memoryview, offset: int, *, end_offset: int) -> Run | None
 class Copying:
     """What the copies of one backup share."""
 
-    store: Store
+    store: ObjectStore
     on_bytes: Callable[[int], None]
     notice: Callable[[str], None]
     stopped: threading.Event = field(default_factory=threading.Event)

@@ -18,11 +18,3 @@ class DamagedError(FlowlogError):
             code="BACKUP_DAMAGED",
             hint="`flowlog backups verify --all` shows which backups are intact",
         )
-
-
-def busy(target: str, why: str = "is in use by another backup or prune") -> FlowlogError:
-    return FlowlogError(f"{target} {why}", code="BACKUP_BUSY", hint="try again when that has ended")
-
-
-def storage_failed(problem: str, hint: str = "") -> FlowlogError:
-    return FlowlogError(problem, code="BACKUP_STORAGE", hint=hint)

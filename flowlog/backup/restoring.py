@@ -17,6 +17,7 @@ from typing import Final
 import anyio
 
 from flowlog.base.clock import SystemClock
+from flowlog.base.object_store.folder import open_private, sync_folder, try_lock
 from flowlog.base.text_files import data_path
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -46,7 +47,6 @@ from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, HEADER_BYTES, LENGTH
 from flowlog.records.builder import seal
 
 from .cut import image_of
-from .folder import open_private, sync_folder, try_lock
 from .manifest import Manifest, Piece
 from .target import Progress, Target
 

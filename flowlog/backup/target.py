@@ -11,12 +11,12 @@ from typing import Final
 
 from crc32c import crc32c
 
+from flowlog.base.object_store import LOCK, TEMPORARY, ObjectStore
 from flowlog.errors import ConfigError, FlowlogError
 
 from . import manifest as formats
 from .errors import DamagedError
 from .manifest import DATA, DATA_NAME, IDENTITY, MANIFESTS, File, Identity, Manifest, manifest_path
-from .store import LOCK, TEMPORARY, Store
 
 LOCK_CHECK_S: Final = 5.0
 HINT_FOLDERS_MAX: Final = 20
@@ -45,7 +45,7 @@ class Pruned:
 class Target:
     """Readers take no lock, so a target may be read-only."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: ObjectStore) -> None:
         self.store = store
 
     def numbers(self) -> list[int]:
@@ -218,7 +218,8 @@ class Target:
             if time.monotonic() >= check_at_s:
                 self.store.check_lock()
                 check_at_s = time.monotonic() + LOCK_CHECK_S
-            self.store.delete(path)
+            # A manifest must not outlive its files in a power cut.
+            self.store.delete(path, durably=path.startswith(MANIFESTS))
 
     def _check_size(self, file: File, size_bytes: int) -> None:
         if size_bytes != file.size_bytes:

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from flowlog.errors import FlowlogError
+
 from . import options
 from .commands import Command
 from .output import Column, emit
@@ -80,14 +82,20 @@ def row_of(manifest: Manifest) -> dict[str, Any]:
 @contextmanager
 def opened(place: str) -> Iterator[Target]:
     """The target. Meanwhile SIGTERM acts as Ctrl-C does, so that its lock is given up."""
-    from flowlog.backup.places import open_store
     from flowlog.backup.target import Target
+    from flowlog.base.object_store import ObjectStoreError, StoreBusyError
+    from flowlog.base.object_store.places import open_store
 
     is_main = threading.current_thread() is threading.main_thread()
     before = signal.signal(signal.SIGTERM, signal.default_int_handler) if is_main else None
     try:
         with closing(open_store(place)) as store:
             yield Target(store)
+    except StoreBusyError as error:
+        hint = "try again when the other backup or prune has ended"
+        raise FlowlogError(str(error), code="BACKUP_BUSY", hint=hint) from error
+    except ObjectStoreError as error:
+        raise FlowlogError(str(error), code="BACKUP_STORAGE", hint=error.hint) from error
     finally:
         if before is not None:
             signal.signal(signal.SIGTERM, before)

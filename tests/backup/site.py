@@ -13,10 +13,10 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 
 from flowlog.backup.cut import Brokers, Cut
 from flowlog.backup.manifest import Manifest
-from flowlog.backup.places import open_store
 from flowlog.backup.restoring import restore
 from flowlog.backup.taking import take_backup
 from flowlog.backup.target import Target
+from flowlog.base.object_store.places import open_store
 from flowlog.broker.embedded import Broker
 from flowlog.cli.main import main
 from flowlog.client.settings import ClientSettings

@@ -55,11 +55,12 @@ def test_back_up_prune_verify_and_restore(
 def test_a_lock_keeps_others_out_until_it_is_stale_and_its_loser_publishes_nothing(
     server: S3Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from flowlog.backup import bucket
+    from flowlog.base.object_store import bucket
+    from flowlog.base.object_store.places import open_store
 
     with ExitStack() as stack:
         first, second = (
-            stack.enter_context(closing(bucket.Bucket(BUCKET, "locks", server.settings)))
+            stack.enter_context(closing(open_store(f"s3://{BUCKET}/locks", server.settings)))
             for _ in range(2)
         )
         stack.enter_context(first.locked())
@@ -73,6 +74,6 @@ def test_a_lock_keeps_others_out_until_it_is_stale_and_its_loser_publishes_nothi
         with pytest.raises(FlowlogError, match="was taken over"):
             first.publish("manifest", b"first")
         second.publish("manifest", b"second")
-        with pytest.raises(FlowlogError, match="from another backup"):
+        with pytest.raises(FlowlogError, match="from another writer"):
             second.publish("manifest", b"again")
     assert server.read("locks/manifest") == b"second"

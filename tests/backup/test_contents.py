@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
-from flowlog.backup.places import open_store
 from flowlog.backup.taking import take_backup
 from flowlog.backup.target import Target
+from flowlog.base.object_store.places import open_store
 from flowlog.base.ports import free_port
 from flowlog.broker.embedded import Broker
 from flowlog.broker.storage.log_manager import LogManager

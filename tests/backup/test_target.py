@@ -11,9 +11,10 @@ import pytest
 
 from flowlog.backup import manifest as formats
 from flowlog.backup.errors import DamagedError
-from flowlog.backup.folder import Folder
 from flowlog.backup.restoring import restore
 from flowlog.backup.target import Progress, Target
+from flowlog.base.object_store.folder import FolderStore
+from flowlog.base.object_store.places import open_store
 from flowlog.broker.embedded import Broker
 from flowlog.broker.storage.unfinished_restore import RESTORE_UNFINISHED
 from flowlog.cli.main import main
@@ -84,7 +85,7 @@ def test_a_repeated_restore_deletes_nothing_that_others_have_put_there(site: Sit
     manifest, folder = site.back_up(), site.folder / "disk"
     folder.mkdir()
     (folder / RESTORE_UNFINISHED).touch()
-    moved = Target(Folder(str(site.place.rename(folder / "backups"))))
+    moved = Target(open_store(str(site.place.rename(folder / "backups"))))
 
     with pytest.raises(ConfigError, match="is not empty: it has 'backups'"):
         restore(moved, manifest, folder)
@@ -115,16 +116,16 @@ def test_offsets_of_emptied_batches_at_the_end_stay_used(site: Site) -> None:
 def test_an_interrupted_backup_is_invisible_and_harms_no_other(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    publish = Folder.publish
+    publish = FolderStore.publish
 
-    def die_before_the_manifest(folder: Folder, path: str, content: bytes) -> None:
+    def die_before_the_manifest(folder: FolderStore, path: str, content: bytes) -> None:
         if path != formats.IDENTITY:
             raise KeyboardInterrupt
         publish(folder, path, content)
 
     def interrupt() -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(Folder, "publish", die_before_the_manifest)
+            patch.setattr(FolderStore, "publish", die_before_the_manifest)
             with pytest.raises(KeyboardInterrupt):
                 site.back_up()
 

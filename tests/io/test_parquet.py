@@ -11,17 +11,17 @@ import pyarrow.parquet as pq
 import pytest
 
 import flowlog as fl
+from flowlog.base.object_store.bucket import BucketStore
+from flowlog.base.object_store.folder import FolderStore
 from flowlog.errors import ConfigError
-from flowlog.io.parquet_sink.bucket import Bucket
-from flowlog.io.parquet_sink.folder import Folder
 from tests.io.lake import LATEST, NOTHING, Everything, batch_of, numbers, run_of
 from tests.servers.s3 import BUCKET, S3Server
 
-STEPS = "create", "names", "move", "delete"
+STEPS = "create", "sizes", "move", "delete"
 
 
 class InFolder:
-    store, server = Folder, None
+    store, server = FolderStore, None
 
     def __init__(self, path):
         self.path = path
@@ -37,7 +37,7 @@ class InFolder:
 
 
 class OnS3:
-    store = Bucket
+    store = BucketStore
 
     def __init__(self, server):
         self.server, self.prefix, self.read = server, f"a b+ü/{uuid.uuid4()}/", server.read
@@ -199,7 +199,7 @@ def test_readers_do_not_see_a_file_that_is_not_committed(tmp_path, monkeypatch):
 
     with fl.io.parquet(tmp_path).open(run_of()) as writer:
         writer.write(numbers(None, 2))
-        before_step(monkeypatch, Folder, 1, read)
+        before_step(monkeypatch, FolderStore, 1, read)
         writer.write(numbers(2, 4))
     assert seen == [[0, 1], [0, 1]]
 

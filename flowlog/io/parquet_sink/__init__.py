@@ -10,13 +10,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.base.extras import require
+from flowlog.base.object_store import ObjectStoreError
+from flowlog.base.object_store.places import bucket_and_prefix, open_store
 from flowlog.errors import ConfigError
 from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
 from flowlog.io.columns import KeyNames
-from flowlog.streams.connectors.protocols import Sink, SinkInfo, SinkRun, SinkWriter
+from flowlog.streams.connectors.protocols import ConnectorError, Sink, SinkInfo, SinkRun, SinkWriter
 from flowlog.streams.durations import Duration
 
-_S3_URL: Final = re.compile(r"s3://(?P<bucket>[\w.-]+)(?:/(?P<prefix>[^?]*))?", re.ASCII)
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
     "endpoint_url",
@@ -55,26 +56,21 @@ def parquet(
     Raises:
         ConfigError: an argument is not valid, or an extra is missing.
     """
-    place, bucket = os.fspath(path), None
+    place = os.fspath(path)
     if not place:
         raise ConfigError("fl.io.parquet needs a path")
-    if re.match(r"\w+:/", place):  # `Path` turns two slashes into one.
-        if (url := _S3_URL.fullmatch(place)) is None:
-            raise ConfigError(  # It may hold a password.
-                "the path is neither a folder nor s3://bucket/prefix/",
-                hint="give a URL as text, and an endpoint or credentials in s3=",
-            )
+    if bucket_and_prefix(place):
+        if "?" in place:  # The place is shown, and a query may hold a password.
+            raise ConfigError("the path has a query", hint="an endpoint or credentials go in s3=")
         _check_s3(s3 or {})
-        require("boto3", extra="s3", needed_by="fl.io.parquet on S3")
-        bucket, folder = url["bucket"], (url["prefix"] or "").strip("/")
     elif s3 is not None:
         raise ConfigError("s3= is given, but the path does not begin with s3://")
     else:
-        place = folder = os.path.abspath(os.path.expanduser(place))
+        place = os.path.abspath(os.path.expanduser(place))
     require("pyarrow", extra="parquet", needed_by="fl.io.parquet")
     info = sink_info("parquet", place, max_rows, max_age)
     columns = ColumnOptions(key, timestamp, dict(decimals or {}))
-    return _ParquetSink(info, columns, bucket, folder, dict(s3 or {}))
+    return _ParquetSink(info, columns, place, dict(s3 or {}))
 
 
 def _check_s3(settings: Mapping[str, str]) -> None:
@@ -92,19 +88,22 @@ def _check_s3(settings: Mapping[str, str]) -> None:
 class _ParquetSink:
     info: SinkInfo
     columns: ColumnOptions
-    bucket: str | None
-    folder: str
+    place: str
     s3: Mapping[str, str] = field(repr=False)
 
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SinkWriter]:
-        from .folder import Folder
+        from .commits import STATE_FOLDER
         from .writer import ParquetWriter
 
-        if self.bucket is None:
-            yield ParquetWriter(Folder(self.folder), run, self.columns)
-            return
-        from .bucket import Bucket
-
-        with closing(Bucket(self.bucket, self.folder, self.s3)) as bucket:
-            yield ParquetWriter(bucket, run, self.columns)
+        scratch = f"{STATE_FOLDER}/temporary"
+        try:
+            store = open_store(
+                self.place, self.s3, is_private=False, scratch=scratch, fails_fast=True
+            )
+            with closing(store):
+                yield ParquetWriter(store, run, self.columns)
+        except ObjectStoreError as error:
+            if error.is_lasting:
+                raise ConnectorError(str(error), hint=error.hint) from None
+            raise ConnectionError(str(error)) from None

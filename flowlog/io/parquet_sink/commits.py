@@ -13,42 +13,20 @@ from __future__ import annotations
 
 import hashlib
 import uuid
-from collections.abc import Sequence
-from typing import Final, Protocol
+from collections.abc import Iterable
+from typing import Final
+
+from flowlog.base.object_store import ObjectStore
 
 STATE_FOLDER: Final = "_flowlog"
 _KEPT_COMMITS: Final = 3
 """A listing may miss both a commit that is being added and one that is being deleted."""
 
 
-class Store(Protocol):
-    """A folder or a bucket. Paths are relative to it. A change is durable once its call returns."""
-
-    def create(self, path: str, content: bytes) -> bool:
-        """Create a whole file, unless it exists. Returns whether it did."""
-        ...
-
-    def read(self, path: str) -> bytes | None:
-        """None if the file does not exist."""
-        ...
-
-    def names(self, folder: str, prefix: str = "") -> list[str]:
-        """The files directly in a folder, sorted."""
-        ...
-
-    def move(self, source: str, target: str) -> None:
-        """Does nothing if `source` does not exist."""
-        ...
-
-    def delete(self, path: str) -> None:
-        """Does nothing if the file does not exist."""
-        ...
-
-
 class PartitionCommits:
     """The commits of one partition of one sink."""
 
-    def __init__(self, store: Store, sink_id: str, partition: int) -> None:
+    def __init__(self, store: ObjectStore, sink_id: str, partition: int) -> None:
         sink = hashlib.sha256(sink_id.encode()).hexdigest()[:16]
         self._store = store
         self._partition = partition
@@ -57,11 +35,11 @@ class PartitionCommits:
 
     def recover(self) -> int | None:
         """Finish the newest commit, and return its next offset. None if nothing was written."""
-        commits = _commits_in(self._store.names(self._folder))
+        commits = _commits_in(self._store.sizes(self._folder))
         if not commits:  # They may have been deleted.
-            files = [one for one in self._store.names("", self._prefix) if one.endswith(".parquet")]
-            return _next_offset_in(files[-1].removeprefix(self._prefix)) if files else None
-        staged = self._store.read(f"{self._folder}/{commits[-1]}")
+            files = [one for one in self._store.sizes("", self._prefix) if one.endswith(".parquet")]
+            return _next_offset_in(max(files).removeprefix(self._prefix)) if files else None
+        staged = self._store.read_durable(f"{self._folder}/{commits[-1]}")
         if staged is None:
             raise self._overtaken()
         self._publish(staged.decode())
@@ -81,7 +59,7 @@ class PartitionCommits:
         # A refused file stays: a request that was sent twice is refused by its own commit.
         if not store.create(f"{folder}/{commit}", staged.encode()):
             raise self._overtaken()
-        names = store.names(folder)
+        names = store.sizes(folder)
         commits = _commits_in(names)
         if commits[-1:] != [commit]:  # The name was free because old commits are deleted.
             raise self._overtaken()
@@ -99,8 +77,8 @@ class PartitionCommits:
         return RuntimeError(f"another worker has written partition {self._partition}")
 
 
-def _commits_in(names: Sequence[str]) -> list[str]:
-    return [one for one in names if one.endswith(".commit")]
+def _commits_in(names: Iterable[str]) -> list[str]:
+    return sorted(one for one in names if one.endswith(".commit"))
 
 
 def _next_offset_in(name: str) -> int:

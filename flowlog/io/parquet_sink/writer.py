@@ -9,12 +9,13 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from flowlog.base.object_store import ObjectStore
 from flowlog.io.arrow import schema_of, table_of
 from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import Column, layout_of
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
 
-from .commits import STATE_FOLDER, PartitionCommits, Store
+from .commits import STATE_FOLDER, PartitionCommits
 
 _COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
 _CHANGE_COLUMNS: Final = Column("_offset", "int", False), Column("_deleted", "bool", False)
@@ -23,7 +24,7 @@ _CHANGE_COLUMNS: Final = Column("_offset", "int", False), Column("_deleted", "bo
 class ParquetWriter:
     """Writes a file for each batch."""
 
-    def __init__(self, store: Store, run: SinkRun, options: ColumnOptions) -> None:
+    def __init__(self, store: ObjectStore, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if the folder has other columns."""
         layout = layout_of(run, key=options.key, timestamp=options.timestamp)
         added = _CHANGE_COLUMNS if run.is_table else ()
@@ -55,13 +56,13 @@ class ParquetWriter:
         return bytes(file.getvalue())
 
 
-def _check_columns(store: Store, schema: Any) -> None:
+def _check_columns(store: ObjectStore, schema: Any) -> None:
     """Most readers take the columns of one file for those of all, and drop or cast the rest."""
     wanted = {field.name: _type_name(field.type) for field in schema}
-    content = store.read(_COLUMNS_FILE)
+    content = store.read_durable(_COLUMNS_FILE)
     if content is None:
         store.create(_COLUMNS_FILE, json.dumps(wanted, indent=1).encode())
-        content = store.read(_COLUMNS_FILE) or b"{}"
+        content = store.read_durable(_COLUMNS_FILE) or b"{}"
     found = json.loads(content)
     changes = [
         f"{name!r} is {found.get(name, 'missing')} there, but {wanted.get(name, 'missing')} here"

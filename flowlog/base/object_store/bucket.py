@@ -1,4 +1,4 @@
-"""A `Store` on S3. The server must support If-None-Match and If-Match when objects are written."""
+"""An `ObjectStore` on S3. The server must support If-None-Match on writes, and for the lock If-Match."""
 
 from __future__ import annotations
 
@@ -15,49 +15,50 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from flowlog.errors import FlowlogError
-from flowlog.records.batch import Buffer
-
-from .errors import busy, storage_failed
-from .store import CHUNK_BYTES, LOCK
+from . import CHUNK_BYTES, LOCK, ObjectStoreError, StoreBusyError
 
 RENEW_S: Final = 15.0
 STALE_S: Final = 120.0
 """A lock that was not renewed for so long, by the server's clock, is that of a dead process."""
 READ_ATTEMPTS: Final = 3
 
-_CONFIG: Final = Config(
-    connect_timeout=10, read_timeout=60, retries={"mode": "standard", "total_max_attempts": 5}
-)
 _LOST_RACE: Final = ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey")
 _HINTS: Final = {
     "NoSuchBucket": "create the bucket",
     "InvalidAccessKeyId": "check the credentials",
     "SignatureDoesNotMatch": "check the credentials",
-    "AccessDenied": "backups need s3:ListBucket, s3:GetObject, s3:PutObject and s3:DeleteObject",
+    "AccessDenied": "allow s3:ListBucket, s3:GetObject, s3:PutObject and s3:DeleteObject",
     "NotImplemented": "the server must support If-None-Match and If-Match",
 }
+"""For the errors that no retry mends."""
 
 
-class Bucket:
+class BucketStore:
     """The objects under a prefix."""
 
-    def __init__(self, bucket: str, prefix: str, settings: Mapping[str, str]) -> None:
+    def __init__(
+        self, bucket: str, prefix: str, settings: Mapping[str, str], *, fails_fast: bool
+    ) -> None:
         self.name = f"s3://{bucket}/{prefix}".rstrip("/")
         self._bucket, self._prefix = bucket, prefix
         self._owner = uuid4().hex.encode()
         self._renewing = threading.Lock()
-        with self._request():
+        timeout_s, attempts = (20, 2) if fails_fast else (60, 5)
+        retries = {"mode": "standard", "total_max_attempts": attempts}
+        config = Config(connect_timeout=10, read_timeout=timeout_s, retries=retries)
+        with self._request():  # The default session is not safe for threads.
             try:
-                self._client = boto3.Session().client("s3", config=_CONFIG, **settings)
+                self._client = boto3.Session().client("s3", config=config, **settings)
             except ValueError:  # Its text repeats the URL, which may hold a password.
-                raise storage_failed("the S3 endpoint is not a valid URL") from None
+                raise ObjectStoreError(
+                    "the S3 endpoint is not a valid URL", is_lasting=True
+                ) from None
 
     def close(self) -> None:
         self._client.close()
 
-    def upload(self, path: str) -> _Upload:
-        return _Upload(self, path)
+    def upload(self, path: str) -> _ObjectUpload:
+        return _ObjectUpload(self, path)
 
     def put(self, path: str, body: bytes | io.BytesIO, **condition: str) -> bool:
         """Write an object; False if the condition does not hold."""
@@ -66,11 +67,17 @@ class Bucket:
             return True
         return False
 
+    def create(self, path: str, content: bytes) -> bool:
+        with self._request(unless=("PreconditionFailed",)):  # After a conflict it may not exist.
+            self._client.put_object(**self._object(path), Body=content, IfNoneMatch="*")
+            return True
+        return False
+
     def publish(self, path: str, content: bytes) -> None:
         self.check_lock()
         # A request that is repeated after a lost response meets its own object.
         if not self.put(path, content, IfNoneMatch="*") and self._get(path)[0] != content:
-            raise busy(self.name, f"got its {path} from another backup")
+            raise StoreBusyError(f"{self.name} got its {path} from another writer")
 
     def read(self, path: str) -> Iterator[bytes]:
         position, attempts = 0, 0
@@ -90,18 +97,29 @@ class Bucket:
                 return
             raise FileNotFoundError(path)
 
-    def sizes(self, folder: str) -> dict[str, int]:
+    def read_durable(self, path: str) -> bytes | None:
+        content, response = self._get(path)
+        return content if response else None
+
+    def sizes(self, folder: str, prefix: str = "") -> dict[str, int]:
         start = posixpath.join(self._prefix, folder, "")
         found: dict[str, int] = {}
         with self._request():
             for page in self._client.get_paginator("list_objects_v2").paginate(
-                Bucket=self._bucket, Prefix=start, Delimiter="/"
+                Bucket=self._bucket, Prefix=start + prefix, Delimiter="/"
             ):
                 found |= {one["Key"]: one["Size"] for one in page.get("Contents", ())}
                 found |= {one["Prefix"]: 0 for one in page.get("CommonPrefixes", ())}
         return {key[len(start) :].rstrip("/"): size for key, size in found.items() if key != start}
 
-    def delete(self, path: str) -> None:
+    def move(self, source: str, target: str) -> None:
+        folder, name = posixpath.split(source)
+        if name in self.sizes(folder, name):  # Servers differ in how they refuse a missing source.
+            with self._request():
+                self._client.copy_object(**self._object(target), CopySource=self._object(source))
+            self.delete(source)
+
+    def delete(self, path: str, *, durably: bool = False) -> None:
         with self._request(unless=("NoSuchKey",)):
             self._client.delete_object(**self._object(path))
 
@@ -118,7 +136,7 @@ class Bucket:
         finally:
             ended.set()
             renewer.join()
-            with suppress(FlowlogError):  # It is another's, or becomes stale.
+            with suppress(ObjectStoreError):  # It is another's, or becomes stale.
                 self.check_lock()
                 self.delete(LOCK)
 
@@ -126,7 +144,7 @@ class Bucket:
         with self._renewing:
             content, response = self._get(LOCK)
             if not (content.startswith(self._owner) and self._put_lock(IfMatch=response["ETag"])):
-                raise busy(self.name, "was taken over by another backup or prune")
+                raise StoreBusyError(f"{self.name} was taken over by another writer")
 
     def _take_lock(self) -> None:
         if self._put_lock(IfNoneMatch="*"):
@@ -137,8 +155,8 @@ class Bucket:
             is_stale = (now - response["LastModified"]).total_seconds() >= STALE_S
             if is_stale and self._put_lock(IfMatch=response["ETag"]):
                 return
-        raise busy(
-            self.name, f"is in use by another backup or prune, or was in the last {STALE_S:.0f} s"
+        raise StoreBusyError(
+            f"{self.name} is in use by another writer, or was in the last {STALE_S:.0f} s"
         )
 
     def _put_lock(self, **condition: str) -> bool:
@@ -148,7 +166,7 @@ class Bucket:
 
     def _renew_until(self, ended: threading.Event) -> None:
         while not ended.wait(RENEW_S):
-            with suppress(FlowlogError):  # Whatever relies on the lock checks it first.
+            with suppress(ObjectStoreError):  # Whatever relies on the lock checks it first.
                 self.check_lock()
 
     # Requests
@@ -173,18 +191,20 @@ class Bucket:
             code = error.response.get("Error", {}).get("Code", "")
             if code not in unless:
                 problem = f"{self.name} answers {error.operation_name} with {code}"
-                raise storage_failed(problem, _HINTS.get(code, "")) from None
+                raise ObjectStoreError(
+                    problem, hint=_HINTS.get(code, ""), is_lasting=code in _HINTS
+                ) from None
         except BotoCoreError as error:
-            raise storage_failed(f"{self.name}: {error}") from None
+            raise ObjectStoreError(f"{self.name}: {error}") from None
 
 
-class _Upload:
+class _ObjectUpload:
     """Kept in memory until it is complete, so that boto3 can repeat its one request."""
 
-    def __init__(self, bucket: Bucket, path: str) -> None:
+    def __init__(self, bucket: BucketStore, path: str) -> None:
         self._bucket, self._path, self._content = bucket, path, io.BytesIO()
 
-    def write(self, chunk: Buffer) -> None:
+    def write(self, chunk: bytes | bytearray | memoryview) -> None:
         self._content.write(chunk)
 
     def finish(self) -> None:
