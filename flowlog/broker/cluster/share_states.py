@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.backoff import Backoff
 from flowlog.broker.admin.topics import SHARE_STATE_TOPIC
 from flowlog.broker.peers import Address, Peer, PeerError
 from flowlog.broker.shard_runtime.runtime import COORDINATOR_AWAY
@@ -38,8 +39,7 @@ from .transactions import leader_of
 ANSWER_S: Final = 10.0
 GIVE_UP_S: Final = 20.0
 """Stop retrying and report the error after this long: clients time out after 30 s."""
-PAUSE_S: Final = 0.02
-PAUSE_MAX_S: Final = 0.5
+BACKOFF_S: Final = Backoff(0.02, 0.5)
 CONNECTIONS: Final = 4
 """Connections per broker: a group's request queues behind a quarter of the other groups."""
 
@@ -96,7 +96,7 @@ class ClusterShareStates:
     async def _request(
         self, key: SharePartitionKey, operation: Callable[[SharePersister], Awaitable[R]]
     ) -> R:
-        until_s, pause_s = anyio.current_time() + GIVE_UP_S, PAUSE_S
+        until_s, pause_s = anyio.current_time() + GIVE_UP_S, BACKOFF_S.first
         turn = self._turns.setdefault(key, anyio.Lock())
         async with turn:
             while True:
@@ -108,7 +108,7 @@ class ClusterShareStates:
                     ):
                         raise
                 await anyio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                pause_s = BACKOFF_S.after(pause_s)
 
     def _may_change(self, key: SharePartitionKey, error: ErrorCode) -> bool:
         """Whether the error is retriable."""

@@ -26,6 +26,7 @@ import anyio
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.backoff import Backoff
 from flowlog.base.clock import Clock
 from flowlog.base.logs import RARELY
 from flowlog.broker.peers import PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
@@ -362,7 +363,7 @@ class ReplicaFetcher:
     def _back_off(self, followed: Followed, error: Exception) -> None:
         if (session := self._sessions.get(followed.leader)) is not None:
             session.is_over = True
-        followed.backoff_ms = min(2 * followed.backoff_ms or SOON_MS, RETRY_MS)
+        followed.backoff_ms = int(Backoff(SOON_MS, RETRY_MS).after(followed.backoff_ms))
         if isinstance(error, OSError) and error.errno in NO_SPACE:
             followed.backoff_ms = FULL_DISK_MS
         followed.retry_ms = self._clock.monotonic_ms() + followed.backoff_ms

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.backoff import Backoff
 from flowlog.broker.shard_runtime.runtime import ShardRuntime
 from flowlog.errors import KafkaError
 
@@ -74,8 +75,7 @@ def partitions_to_retry(outcomes: Outcomes) -> Partitions:
 
 WAIT_SECONDS: Final = 0.5
 """How long a request waits for a completing transaction before the client must retry."""
-RETRY_SECONDS: Final = 0.1
-RETRY_SECONDS_MAX: Final = 5.0
+BACKOFF_S: Final = Backoff(0.1, 5.0)
 
 FindShard: TypeAlias = Callable[[str], ShardRuntime[TransactionShard]]
 
@@ -152,10 +152,10 @@ class MarkerSender:
         """Retry until every partition has its marker and the completion is recorded."""
         if isinstance(partitions, Awaitable):
             partitions = partitions_to_retry(await partitions)
-        pause_seconds = RETRY_SECONDS
+        pause_seconds = BACKOFF_S.first
         while partitions or not self._complete(ending):
             await anyio.sleep(pause_seconds)
-            pause_seconds = min(2 * pause_seconds, RETRY_SECONDS_MAX)
+            pause_seconds = BACKOFF_S.after(pause_seconds)
             if (renewed := self._renew(ending)) is None:
                 return
             ending = renewed
