@@ -6,7 +6,6 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from http.client import HTTPException
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -261,7 +260,7 @@ def query_worker(
         return json.loads(body)
     except TimeoutError:
         raise FlowlogError(f"no response from {address}", code="TIMED_OUT") from None
-    except (OSError, HTTPException) as error:
+    except OSError as error:
         reason = getattr(error, "strerror", None) or str(error)
         is_cut_off = isinstance(error, ConnectionResetError) and "://" not in address
         raise FlowlogError(

@@ -8,9 +8,9 @@ import socket
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
-from http.client import HTTPException, HTTPResponse
 from typing import Final
 
+from flowlog.base.http_client import HttpResponse
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.web.client import open_request
@@ -26,7 +26,7 @@ def open_worker(
     *,
     timeout_s: float,
     headers: Mapping[str, str] | None = None,
-) -> Iterator[HTTPResponse]:
+) -> Iterator[HttpResponse]:
     """A successful response to a GET request.
 
     Raises:
@@ -39,7 +39,7 @@ def open_worker(
             if response.status != 200:
                 raise _refusal(address, response)
             yield response
-    except (OSError, HTTPException, ValueError) as error:
+    except (OSError, ValueError) as error:
         message = f"the worker at {address} does not respond: {error}"
         raise FlowlogError(message, code="CANNOT_CONNECT") from None
 
@@ -50,7 +50,7 @@ def ask_worker(settings: ClientSettings, address: str, path: str, *, timeout_s: 
         return response.read(ANSWER_BYTES_MAX)
 
 
-def read_events(response: HTTPResponse) -> Iterator[bytes]:
+def read_events(response: HttpResponse) -> Iterator[bytes]:
     """Whole server-sent events, as they arrive. In between it yields nothing, once a second.
 
     A read cannot be interrupted or repeated after a timeout, so it has a thread of its own.
@@ -74,7 +74,7 @@ def read_events(response: HTTPResponse) -> Iterator[bytes]:
                 connection.shutdown(socket.SHUT_RDWR)
 
 
-def _refusal(address: str, response: HTTPResponse) -> FlowlogError:
+def _refusal(address: str, response: HttpResponse) -> FlowlogError:
     message, hint = f"the worker at {address} answers with status {response.status}", ""
     with suppress(ValueError, KeyError, TypeError):
         fields = json.loads(response.read(65536))

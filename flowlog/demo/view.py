@@ -9,7 +9,6 @@ import json
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from http.client import HTTPException
 from typing import Any, Final, Self
 from urllib.parse import quote, urlencode
 
@@ -135,7 +134,7 @@ class Queries:
         try:
             with open_request(self._access, self._address, "GET", url, timeout_s=TIMEOUT_S) as got:
                 status, body = got.status, got.read()
-        except (OSError, HTTPException):
+        except OSError:
             return None
         if status in (404, 503):  # no such key yet, or not ready
             return {} if status == 404 else None

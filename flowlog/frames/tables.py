@@ -7,7 +7,6 @@ import tempfile
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from http.client import HTTPException
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -71,7 +70,7 @@ def _ask(cluster: Cluster, address: str, path: str) -> bytes:
         if status == 200:
             return body
         problem = from_json(body)["error"]
-    except (OSError, HTTPException, ValueError, KeyError, TypeError) as error:
+    except (OSError, ValueError, KeyError, TypeError) as error:
         message = f"the worker at {address} does not respond: {error}"
         raise FlowlogError(message, code="CANNOT_CONNECT") from None
     message = f"the worker at {address} answers: {problem}"

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import os
+import re
+import ssl
+import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from email.utils import mktime_tz, parsedate_tz
 from typing import Any, Final, Literal
 from urllib.parse import quote, unquote, urlsplit
 
 import msgspec
 
-from flowlog.base.extras import require
+from flowlog.base.http_client import HttpClient, HttpResponse
 from flowlog.errors import ConfigError
 from flowlog.streams.connectors.protocols import (
     BadRowError,
@@ -44,7 +49,7 @@ def http(
     timeout: Duration = "30s",
     ca: str | None = None,
 ) -> Sink:
-    """A sink that sends each value as JSON, in the order of its partition. It needs the extra `http`.
+    """A sink that sends each value as JSON, in the order of its partition.
 
     At least once: a record has the same `Idempotency-Key` each time. A 4xx answer makes it a bad
     row, unless it is about the URL or the credentials. All else is retried, and no redirect is followed.
@@ -59,7 +64,6 @@ def http(
     Raises:
         ConfigError: an option cannot be used.
     """
-    require("urllib3", extra="http", needed_by="fl.io.http")
     origin, target, login = _parts_of(url)
     if batch is not None and (type(batch) is not int or batch < 1):
         raise ConfigError(f"batch={batch!r}", hint="a number of records, such as 500")
@@ -97,17 +101,17 @@ class Http:
 
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SinkWriter]:
-        import urllib3
-
-        tls = {"ca_certs": self.ca} if self.ca else {}
-        with urllib3.connection_from_url(self.origin, timeout=self.timeout_s, **tls) as pool:
-            yield _Writer(self, run, pool)
+        url = urlsplit(self.origin)
+        ca = self.ca and os.path.expanduser(self.ca)
+        tls = ssl.create_default_context(cafile=ca) if url.scheme == "https" else None
+        with closing(HttpClient(url, tls, timeout_s=self.timeout_s)) as client:
+            yield _Writer(self, run, client)
 
 
 class _Writer:
-    def __init__(self, sink: Http, run: SinkRun, pool: Any) -> None:
+    def __init__(self, sink: Http, run: SinkRun, client: HttpClient) -> None:
         self._sink = sink
-        self._pool = pool
+        self._client = client
         self._prefix = hashlib.sha256(run.id.encode()).hexdigest()[:16]
         self._key_json = _json_encoder(run.key_type)
         self._value_json = _json_encoder(run.value_type)
@@ -142,41 +146,29 @@ class _Writer:
         }
 
     def _send(self, body: bytes, own: HttpHeaders) -> None:
-        import urllib3
-
         sink = self._sink
         given = _checked(sink.headers() if callable(sink.headers) else sink.headers, ConnectorError)
+        headers = {"user-agent": "flowlog", **own, **sink.login, **given}
         try:
-            response = self._pool.urlopen(
-                sink.method,
-                sink.target,
-                body,
-                {**own, **sink.login, **given},
-                retries=False,
-                redirect=False,
-                preload_content=False,
-            )
-            text = response.read(_ANSWER_BYTES).decode(errors="replace")
-        except urllib3.exceptions.HTTPError as error:  # Its text may have the path.
-            reason = str(error).replace(sink.target, "/") or type(error).__name__
-            raise ConnectionError(f"{sink.origin}: {reason}") from None
-        if not response.isclosed():  # The rest of a long answer is not read.
-            response.close()
-        response.release_conn()
+            with self._client.request(sink.method, sink.target, body, headers) as response:
+                text = response.read(_ANSWER_BYTES).decode(errors="replace")
+        except OSError as error:
+            raise ConnectionError(f"{sink.origin}: {str(error) or type(error).__name__}") from None
         if not 200 <= response.status < 300:
             raise _error_of(sink.origin, response, text[:_SHOWN_CHARACTERS])
 
 
-def _error_of(origin: str, response: Any, text: str) -> Exception:
-    import urllib3
-
+def _error_of(origin: str, response: HttpResponse, text: str) -> Exception:
     status = response.status
     if 300 <= status < 400:
         text = "a redirect is not followed: give the final URL"
     message = f"{origin} answers {status}" + (f": {text}" if text else "")
-    with suppress(urllib3.exceptions.InvalidHeader, ValueError, OverflowError):
-        if (after_s := urllib3.Retry().get_retry_after(response)) is not None:
-            return RetryLaterError(message, after_s=after_s)
+    after = response.getheader("retry-after", "").strip()
+    with suppress(ValueError, OverflowError):
+        if after.isdigit():
+            return RetryLaterError(message, after_s=int(after))
+        if date := parsedate_tz(after):
+            return RetryLaterError(message, after_s=max(0, mktime_tz(date) - time.time()))
     if 400 <= status < 500 and status not in _NOT_THE_ROW:
         return BadRowError(message)
     return ConnectionError(message)
@@ -202,6 +194,7 @@ def _parts_of(url: str) -> tuple[str, str, HttpHeaders]:
             pair = unquote(user if ":" in user else f"{user}:").encode()
             login = {"authorization": f"Basic {base64.b64encode(pair).decode()}"} if user else {}
             target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+            target = quote(re.sub("%(?![0-9a-fA-F]{2})", "%25", target), safe="%/?:@!$&'()*+,;=")
             return f"{parts.scheme}://{host}", target, login
     raise ConfigError("that is not an HTTP URL", hint="as in https://example.com/events")
 

@@ -9,11 +9,13 @@ import time
 from base64 import b64encode
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
+from contextlib import closing
 from typing import Any, Final, TypeVar
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 import msgspec
 
+from flowlog.base.backoff import Backoff
 from flowlog.base.logs import RARELY
 from flowlog.errors import ConfigError
 
@@ -29,8 +31,7 @@ VARIABLE: Final = "FLOWLOG_REGISTRY"
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 TIMEOUT_S: Final = 30.0
 REQUEST_TIMEOUT_S: Final = 15.0
-PAUSES_S: Final = 0.05, 1.0
-"""The first and the longest pause between attempts."""
+BACKOFF_S: Final = Backoff(0.05, 1.0)
 RESPONSE_BYTES_MAX: Final = 32 << 20
 
 _PASSING: Final = frozenset((408, 425, 429, 500, 502, 503, 504))
@@ -164,7 +165,7 @@ class Registry:
 
     def _request(self, path: str, answer: type[T], body: Schema | None = None) -> T:
         """Each request can be repeated safely."""
-        deadline_s, (pause_s, longest_s) = time.monotonic() + self._timeout_s, PAUSES_S
+        deadline_s, pause_s = time.monotonic() + self._timeout_s, BACKOFF_S.first
         while True:
             url = self._urls[0]
             try:
@@ -180,34 +181,29 @@ class Registry:
                 log.warning("%s; waiting for it", error, extra=RARELY)
                 self._urls = [*self._urls[1:], self._urls[0]]
             time.sleep(pause_s)
-            pause_s = min(2 * pause_s, longest_s)
+            pause_s = BACKOFF_S.after(pause_s)
 
     def _exchange(self, url: SplitResult, path: str, body: Schema | None) -> tuple[int, bytes]:
         """The status and the body. No redirect is followed: it would carry the login elsewhere."""
-        import http.client
         import ssl
 
-        host, timeout_s = url.hostname or "", min(REQUEST_TIMEOUT_S, self._timeout_s)
-        connection = (
-            http.client.HTTPSConnection(host, url.port, timeout=timeout_s, context=self._tls())
-            if url.scheme == "https"
-            else http.client.HTTPConnection(host, url.port, timeout=timeout_s)
-        )
+        from flowlog.base.http_client import HttpClient
+
+        tls = self._tls() if url.scheme == "https" else None
+        timeout_s, target = min(REQUEST_TIMEOUT_S, self._timeout_s), url.path.rstrip("/") + path
         method, encoded = ("GET", None) if body is None else ("POST", msgspec.json.encode(body))
         headers = self._headers(url)
         try:
-            connection.request(method, url.path.rstrip("/") + path, encoded, headers)
-            with connection.getresponse() as response:
+            client = HttpClient(url, tls, timeout_s=timeout_s)
+            with closing(client), client.request(method, target, encoded, headers) as response:
                 return response.status, response.read(RESPONSE_BYTES_MAX)
         except ssl.SSLCertVerificationError as error:
             raise RegistryError(
                 f"the registry at {_shown(url)} is not trusted: {error.verify_message}",
                 hint=f"name its authority's PEM file in {VARIABLE}_CA",
             ) from None
-        except (OSError, http.client.HTTPException) as error:
+        except OSError as error:
             raise _unavailable(url, str(error) or type(error).__name__) from None
-        finally:
-            connection.close()
 
     def _headers(self, url: SplitResult) -> dict[str, str]:
         headers = {"Accept": f"{MEDIA_TYPE}, application/json", "Content-Type": MEDIA_TYPE}

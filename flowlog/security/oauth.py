@@ -7,6 +7,7 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote_plus, unquote, urlencode, urlsplit
@@ -30,12 +31,12 @@ class Resource:
         """Raises ConfigError for any other URL."""
         try:
             self._url = parts = urlsplit(url)
-            self._host, self._port = parts.hostname or "", parts.port
+            host, _ = parts.hostname or "", parts.port
         except ValueError:
             raise ConfigError("the OAuth provider's URL is malformed") from None
         self.is_file = parts.scheme == "file"
-        is_https = parts.scheme == "https" and bool(self._host)
-        if not (self.is_file or is_https or (parts.scheme == "http" and is_loopback(self._host))):
+        is_https = parts.scheme == "https" and bool(host)
+        if not (self.is_file or is_https or (parts.scheme == "http" and is_loopback(host))):
             raise ConfigError(
                 f"{self} must be an https: or file: URL",
                 hint="over http:, anyone on the network could read tokens and replace keys",
@@ -48,32 +49,23 @@ class Resource:
 
     def read(self, form: Mapping[str, str] | None = None, authorization: str = "") -> bytes:
         """The content; with a `form`, the response to a POST. Follows no redirect. Raises OSError."""
-        from http.client import HTTPConnection, HTTPException, HTTPSConnection
+        from flowlog.base.http_client import HttpClient
 
         if self.is_file:
             return Path(unquote(self._url.netloc + self._url.path)).read_bytes()
-        connection = (
-            HTTPSConnection(self._host, self._port, timeout=TIMEOUT_S, context=self._tls.current())
-            if self._tls
-            else HTTPConnection(self._host, self._port, timeout=TIMEOUT_S)
+        client = HttpClient(
+            self._url, self._tls.current() if self._tls else None, timeout_s=TIMEOUT_S
         )
         target = self._url._replace(scheme="", netloc="", fragment="").geturl() or "/"
         headers = {"Accept": "application/json"}
         if form:
             headers["Content-Type"] = "application/x-www-form-urlencoded"
             headers["Authorization"] = authorization
-        try:
-            connection.request(
-                "POST" if form else "GET", target, urlencode(form or {}) or None, headers
-            )
-            response = connection.getresponse()
+        method, body = ("POST", urlencode(form).encode()) if form else ("GET", None)
+        with closing(client), client.request(method, target, body, headers) as response:
             if response.status != 200:
                 raise OSError(f"HTTP status {response.status}")
             return response.read(RESPONSE_BYTES_MAX)
-        except HTTPException as error:
-            raise OSError(f"invalid HTTP response ({type(error).__name__})") from None
-        finally:
-            connection.close()
 
 
 class ClientTokens:

@@ -7,10 +7,10 @@ import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import cache
-from http.client import HTTPConnection, HTTPResponse, InvalidURL
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from flowlog.base.http_client import HttpClient, HttpResponse
 from flowlog.base.ports import is_loopback
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
@@ -40,39 +40,34 @@ def open_request(
     headers: Mapping[str, str] | None = None,
     *,
     timeout_s: float,
-) -> Iterator[HTTPResponse]:
+) -> Iterator[HttpResponse]:
     """Send a request to HOST:PORT or https://HOST:PORT, as workers advertise themselves.
 
     Raises:
         AccessError: AUTH_FAILED or TLS_FAILED.
         ConfigError: the token or the authority cannot be read.
-        OSError, HTTPException: there is no valid response.
+        OSError: there is no valid response.
     """
     try:
         url = urlsplit(address if "://" in address else f"http://{address}")
-        host, is_tls = url.hostname or "", url.scheme == "https"
-        port = url.port or (443 if is_tls else 80)
     except ValueError:
-        raise InvalidURL("it is not HOST:PORT") from None
-    with closing(HTTPConnection(host, port, timeout=timeout_s)) as connection:
-        connection.connect()
-        if is_tls:
-            _start_tls(connection, access, address)
-        is_private = is_tls or is_loopback(connection.sock.getpeername()[0])
+        raise ConnectionError("it is not HOST:PORT") from None
+    tls = _tls(access.ca).current() if url.scheme == "https" else None
+    client = HttpClient(url, tls, timeout_s=timeout_s, server_name=access.server_name)
+    with closing(client):
+        is_private = is_loopback(_connect(client, address)) or tls is not None
         token, withheld = _token_for(access, address, is_private=is_private)
         own = {"Authorization": f"Bearer {token}"} if token else {}
-        connection.request(method, url.path.rstrip("/") + path, body, {**(headers or {}), **own})
-        with connection.getresponse() as response:
+        target = url.path.rstrip("/") + path
+        with client.request(method, target, body, {**(headers or {}), **own}) as response:
             if response.status in (401, 429) and response.getheader("www-authenticate"):
                 raise _refused(address, response.status, withheld)
             yield response
 
 
-def _start_tls(connection: HTTPConnection, access: HttpSettings, address: str) -> None:
-    name = access.server_name or connection.host
+def _connect(client: HttpClient, address: str) -> str:
     try:
-        context = _tls(access.ca).current()
-        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+        return client.connect()
     except ssl.SSLCertVerificationError as error:
         raise AccessError(
             f"the certificate of {address} is not accepted: {error.verify_message}",

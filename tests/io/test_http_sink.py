@@ -80,6 +80,11 @@ def test_a_record_has_its_key_and_the_same_idempotency_key_each_time(receiver):
     assert not any(secret in repr(sink) for secret in ("p%40ss", "YW5u", "to=x"))
 
 
+def test_the_path_is_escaped_once(receiver):
+    write(fl.io.http(f"{receiver.url}/Zürich 5%?to=a%2Fb&n=1"), ("k", None))
+    assert receiver.requests[0].path == "/in/Z%C3%BCrich%205%25?to=a%2Fb&n=1"
+
+
 def test_each_entry_of_a_batch_has_its_own_id(receiver):
     write(fl.io.http(receiver.url, batch=10), (7, Numbered(1)), (8, None), key_type=int)
 

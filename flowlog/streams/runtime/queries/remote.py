@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from http.client import HTTPException
 from typing import Final, Protocol
 
 import msgspec
@@ -241,5 +240,5 @@ def query_worker(
         return f"{address} says: {body[:500].decode(errors='replace')}"
     except TimeoutError:
         return f"its worker {address} does not respond"
-    except (OSError, HTTPException, msgspec.MsgspecError) as error:
+    except (OSError, msgspec.MsgspecError) as error:
         return f"its worker {address} does not respond: {error}"

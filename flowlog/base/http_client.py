@@ -1,0 +1,97 @@
+"""The HTTP client. It uses no proxy, repeats no request, and follows no redirect."""
+
+from __future__ import annotations
+
+import select
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from urllib.parse import SplitResult
+
+
+class HttpResponse(HTTPResponse):
+    """The final response: interim ones, such as 103 Early Hints, are skipped."""
+
+    def begin(self) -> None:
+        super().begin()
+        while 101 < self.status < 200:
+            self.headers = None  # type: ignore[assignment]
+            super().begin()
+
+
+class HttpClient:
+    """One connection to the server of a URL, kept open between requests. For one thread.
+
+    Every failure is an OSError whose text has neither the path nor the server's words.
+    """
+
+    def __init__(
+        self,
+        url: SplitResult,
+        tls: ssl.SSLContext | None,
+        *,
+        timeout_s: float,
+        server_name: str = "",
+    ) -> None:
+        """`server_name`: what the certificate must name, if not the URL's host."""
+        assert (tls is not None) == (url.scheme == "https"), "TLS is for https URLs"
+        self._tls, self._server_name = tls, server_name or url.hostname
+        default_port = 443 if tls else 80
+        try:
+            self._connection = HTTPConnection(
+                url.hostname or "", url.port or default_port, timeout_s
+            )
+        except (HTTPException, ValueError):
+            raise ConnectionError("it is not HOST:PORT") from None
+        self._connection.default_port = default_port  # The Host header leaves it out.
+        self._connection.response_class = HttpResponse
+        self._connection.auto_open = False  # That would connect without TLS.
+        self._is_used = False
+
+    def connect(self) -> str:
+        """Connect unless the last connection is still open; return the server's IP address."""
+        # A new connection is not checked, because TLS session tickets make it readable.
+        if self._connection.sock and self._is_used:
+            idle = select.poll()
+            idle.register(self._connection.sock, select.POLLIN)
+            if idle.poll(0):  # The server has closed it.
+                self.close()
+        if not self._connection.sock:
+            self._open()
+        return str(self._connection.sock.getpeername()[0])
+
+    def _open(self) -> None:
+        connection, self._is_used = self._connection, False
+        connection.connect()
+        if self._tls:
+            connection.sock = self._tls.wrap_socket(
+                connection.sock, server_hostname=self._server_name
+            )
+
+    @contextmanager
+    def request(
+        self, method: str, target: str, body: bytes | None, headers: Mapping[str, str]
+    ) -> Iterator[HttpResponse]:
+        """Send a request for `target`, a path with its query. Read the response within the block."""
+        is_reusable = False
+        try:
+            self.connect()
+            self._is_used = True
+            # A server may answer and close before it has read the body, as with status 413.
+            with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+                self._connection.request(method, target, body, headers)
+            with self._connection.getresponse() as response:
+                assert isinstance(response, HttpResponse)
+                yield response
+                is_reusable = response.isclosed()  # It was read to its end.
+        except HTTPException as error:
+            if isinstance(error, OSError):
+                raise
+            raise ConnectionError(f"not valid HTTP ({type(error).__name__})") from None
+        finally:
+            if not is_reusable:
+                self.close()
+
+    def close(self) -> None:
+        self._connection.close()
