@@ -7,18 +7,16 @@ This module imports neither DuckDB nor Arrow.
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from flowlog.base.processes import ChildProcess, python_command
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError, FlowlogError
 
@@ -100,26 +98,24 @@ def _raised(error: Failure) -> FlowlogError:
 
 def _run_process(
     request: bytes, limits: Limits, is_cancelled: Callable[[], bool]
-) -> tuple[bytes, int]:
-    command = [sys.executable, "-P", "-m", "flowlog.sql.locked_process", str(os.getpid())]
+) -> tuple[str, int]:
+    command = python_command("-m", "flowlog.sql.locked_process", os.getpid())
     deadline_s = time.monotonic() + limits.seconds
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        try:
-            assert process.stdin is not None
-            with suppress(BrokenPipeError):
-                process.stdin.write(request)
-                process.stdin.flush()
-            while True:
-                with suppress(subprocess.TimeoutExpired):
-                    return process.communicate(timeout=_POLL_S)[0], process.returncode
-                if is_cancelled():
-                    raise _limit("the query was cancelled", "")
-                if time.monotonic() > deadline_s:
-                    raise _limit(f"the query took over {limits.seconds:g} s")
-                if _resident_bytes(process.pid) > limits.memory_bytes:
-                    raise _limit(f"the query needs over {limits.memory_bytes >> 20} MiB of memory")
-        finally:
-            process.kill()
+    lines: list[str] = []
+    process = ChildProcess(command, output=lines.append)
+    try:
+        process.send(request)
+        process.close_input()
+        while not process.ends_within(_POLL_S):
+            if is_cancelled():
+                raise _limit("the query was cancelled", "")
+            if time.monotonic() > deadline_s:
+                raise _limit(f"the query took over {limits.seconds:g} s")
+            if _resident_bytes(process.pid) > limits.memory_bytes:
+                raise _limit(f"the query needs over {limits.memory_bytes >> 20} MiB of memory")
+    finally:
+        status = process.finish(kill_after_s=0)
+    return "\n".join(lines), status
 
 
 def _resident_bytes(pid: int) -> int:

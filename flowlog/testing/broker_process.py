@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
-import subprocess
-import sys
 import threading
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from flowlog.base.processes import ChildProcess, python_command
 from flowlog.errors import FlowlogError
 
 START_SECONDS: Final = 30.0
@@ -20,6 +18,10 @@ STOP_SECONDS: Final = 20.0
 KEPT_LINES: Final = 200
 LOOPBACK: Final = "127.0.0.1"
 
+_RUN_MODULE: Final = (
+    "import runpy, sys; sys.path.append(''); runpy.run_module({!r}, None, '__main__', True)"
+)
+"""The caller's module may be in the current folder, which is searched last."""
 _READY = re.compile(r"^ready\b.*?\bon (\S+?:\d+)")
 
 
@@ -57,8 +59,8 @@ class BrokerProcess:
         self.exit_code: int | None = None
         """The last run's exit code; if negative, the signal that killed it."""
         self.lines: deque[str] = deque(maxlen=KEPT_LINES)
-        self._process: subprocess.Popen[str] | None = None
-        self._serves = False
+        self._process: ChildProcess | None = None
+        self._ready = threading.Event()
         self._dying = threading.Lock()
 
     def __enter__(self) -> Self:
@@ -97,7 +99,9 @@ class BrokerProcess:
             FlowlogError: it exited, or did not print `ready` in time; includes its last lines.
         """
         assert self._process is None, "it is already running"
-        command = [*self._prefix, sys.executable, "-m", self._module, "broker"]
+        is_own = self._module == "flowlog"
+        program = ("-m", "flowlog") if is_own else ("-c", _RUN_MODULE.format(self._module))
+        command = [*self._prefix, *python_command(*program, "broker")]
         command += ["--data-dir", str(self.data_dir)]
         if self._config is not None:
             command += ["--config", str(self._config)]
@@ -108,21 +112,9 @@ class BrokerProcess:
         command += self._more
         for name, text in self.properties.items():
             command += ["-X", f"{name}={text}"]
-        process = self._process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
-        )
-        assert process.stderr is not None
-        ready = threading.Event()
-        self._serves = False
-        self._reader = threading.Thread(
-            target=self._read, args=(process.stderr, ready), daemon=True
-        )
-        self._reader.start()
-        ready.wait(START_SECONDS)
-        if not self._serves:
-            if ready.is_set():  # It closed its standard error and is about to end by itself.
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(STOP_SECONDS)  # `kill` may clear `_process` meanwhile.
+        self._ready.clear()
+        process = self._process = ChildProcess(command, errors=self._read)
+        if not process.wait_for(self._ready, START_SECONDS):
             self.kill()
             raise FlowlogError("the broker did not start:\n" + "\n".join(self.lines))
 
@@ -132,44 +124,29 @@ class BrokerProcess:
         if process is None:
             return 0
         process.terminate()
-        try:
-            code = process.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            self.kill()
-            raise FlowlogError("the broker did not stop:\n" + "\n".join(self.lines)) from None
-        self._forget()
-        return code
+        has_stopped = process.ends_within(STOP_SECONDS)
+        self.kill()
+        if not has_stopped:
+            raise FlowlogError("the broker did not stop:\n" + "\n".join(self.lines))
+        return process.returncode
 
     def wait(self) -> int:
         """Wait for the broker to end by itself; return its exit code."""
         assert self._process is not None, "start it first"
         code = self._process.wait(STOP_SECONDS)
-        self._forget()
+        self.kill()
         return code
 
     def kill(self) -> None:
         """End the broker with SIGKILL, as a crash would; from any thread, also while it starts."""
         with self._dying:
             if self._process is not None:
-                self._process.kill()
-                self._process.wait()
-                self._forget()
+                self.exit_code = self._process.finish(kill_after_s=0)
+                self._process = None
 
-    def _forget(self) -> None:
-        assert self._process is not None
-        assert self._process.stderr is not None
-        self.exit_code = self._process.returncode
-        self._reader.join()
-        self._process.stderr.close()
-        self._process = None
-
-    def _read(self, stderr: Iterable[str], ready: threading.Event) -> None:
+    def _read(self, line: str) -> None:
         """Keep the newest lines; learn the port from the line that says `ready`."""
-        for line in stderr:
-            self.lines.append(line.rstrip("\n"))
-            found = _READY.match(line)
-            if found:
-                self.port = int(found[1].rpartition(":")[2])
-                self._serves = True
-                ready.set()
-        ready.set()
+        self.lines.append(line)
+        if found := _READY.match(line):
+            self.port = int(found[1].rpartition(":")[2])
+            self._ready.set()

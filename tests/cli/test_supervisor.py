@@ -32,7 +32,7 @@ class FakeChild:
     def __init__(self) -> None:
         self.calls: list[str] = []
 
-    def request_stop(self) -> None:
+    def terminate(self) -> None:
         self.calls.append("ask")
 
     def stop(self) -> None:
@@ -111,4 +111,4 @@ def test_the_controller_is_stopped_after_the_other_brokers_have_exited() -> None
     start = [brokers.a, brokers.b, brokers.c].__getitem__
     Supervisor(start, 3, events, say=print, stops_first_last=True).run()
     calls = " ".join(name for name, _, _ in brokers.mock_calls)
-    assert calls == "b.request_stop c.request_stop b.stop c.stop a.request_stop a.stop"
+    assert calls == "b.terminate c.terminate b.stop c.stop a.terminate a.stop"

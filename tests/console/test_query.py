@@ -3,7 +3,6 @@
 import json
 import shlex
 import socket
-import subprocess
 from contextlib import closing
 
 import httpx
@@ -30,12 +29,12 @@ from tests.e2e.waiting import wait_until
 def processes(monkeypatch):
     started = []
 
-    class Noted(subprocess.Popen):
+    class Noted(locked.ChildProcess):
         def __init__(self, *arguments, **options):
             super().__init__(*arguments, **options)
             started.append(self)
 
-    monkeypatch.setattr(locked.subprocess, "Popen", Noted)
+    monkeypatch.setattr(locked, "ChildProcess", Noted)
     return started
 
 

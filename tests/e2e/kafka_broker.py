@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from flowlog.base.ports import free_ports
+from flowlog.base.processes import ChildProcess
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
@@ -84,14 +85,8 @@ class KafkaNode(BrokerProcess):
             command = [self._run_class, "kafka.Kafka", str(settings)]
             keys_url = self.properties.get("sasl.oauthbearer.jwks.endpoint.url", "")
             allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys_url}"
-            self._process = subprocess.Popen(
-                command,
-                env={**QUICK_START, "KAFKA_OPTS": f"{QUICK_START['KAFKA_OPTS']} {allowed}"},
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                text=True,
-            )
+            variables = {"KAFKA_OPTS": f"{QUICK_START['KAFKA_OPTS']} {allowed}"}
+            self._process = ChildProcess(command, output=log, errors=log, variables=variables)
         self._wait_until_it_answers()
 
     def stop(self) -> int:
@@ -100,7 +95,7 @@ class KafkaNode(BrokerProcess):
             return 0
         process.terminate()
         code = process.wait(STOP_S)
-        self._forget()
+        self.kill()
         return code
 
     def complaints(self) -> list[str]:
@@ -147,11 +142,6 @@ class KafkaNode(BrokerProcess):
         context = ssl.create_default_context(cafile=self.authority)
         with socket.create_connection(("127.0.0.1", self.port), timeout=5) as plain:
             context.wrap_socket(plain, server_hostname="127.0.0.1").close()
-
-    def _forget(self) -> None:
-        assert self._process is not None
-        self.exit_code = self._process.returncode
-        self._process = None
 
 
 class MixedCluster(ClusterProcess):

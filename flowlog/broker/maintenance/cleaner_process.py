@@ -6,7 +6,6 @@ The process exits when its stdin closes, so it never outlives a stopped or kille
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Final
@@ -14,6 +13,7 @@ from typing import Final
 import anyio
 import msgspec
 
+from flowlog.base.processes import python_command, start_async
 from flowlog.broker.storage.compaction.job import CleanedGroup, CleaningJob, JobEnd
 from flowlog.errors import FlowlogError
 
@@ -63,13 +63,8 @@ class CleanerProcess:
 
     async def _started(self) -> asyncio.subprocess.Process:
         if self._process is None:
-            self._process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-m",
-                WORKER,
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                limit=LINE_MAX_BYTES,
+            self._process = await start_async(
+                python_command("-m", WORKER), line_max_bytes=LINE_MAX_BYTES
             )
         return self._process
 

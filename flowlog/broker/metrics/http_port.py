@@ -9,10 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,6 +18,7 @@ from typing import Final
 import msgspec
 
 from flowlog.base.logs import RARELY
+from flowlog.base.processes import ChildProcess, python_command
 from flowlog.broker.server import BrokerServer
 from flowlog.config.sections import HttpSettings
 from flowlog.web.server import check_access, listen, url_of
@@ -48,8 +46,8 @@ class HttpPort:
         self.url = url_of(host, port, access)
         self._channel, self._child_channel = socket.socketpair()
         self._address = address
-        self._environment = {**os.environ, **environment}
-        self._child: subprocess.Popen[bytes] | None = None
+        self._environment = environment
+        self._child: ChildProcess | None = None
         self._starting = threading.Lock()
         self._is_closed = threading.Event()
         self._keeper = threading.Thread(target=self._keep_child, name="flowlog-http", daemon=True)
@@ -78,10 +76,9 @@ class HttpPort:
         with self._starting:
             self._is_closed.set()
         self._channel.close()
-        if self._child is not None and self._child.stdin is not None:
-            self._child.stdin.close()
-            self._keeper.join(STOP_WAIT_S)
-            self._child.kill()
+        if self._child is not None:
+            self._child.close_input()
+            self._child.finish(kill_after_s=STOP_WAIT_S)
         self._keeper.join()
         self._child_channel.close()
         self._listener.close()
@@ -93,9 +90,7 @@ class HttpPort:
                     if self._is_closed.is_set():
                         return
                     self._child = child = self._start_child()
-                problem = f"ended with {child.wait()}"
-                assert child.stdin is not None
-                child.stdin.close()
+                problem = f"ended with {child.finish()}"
             except OSError as error:
                 problem = f"cannot start: {error}"
             if self._is_closed.wait(RESTART_S):
@@ -104,14 +99,11 @@ class HttpPort:
                 "the process that serves %s %s; retrying", self.url, problem, extra=RARELY
             )
 
-    def _start_child(self) -> subprocess.Popen[bytes]:
+    def _start_child(self) -> ChildProcess:
         descriptors = self._listener.fileno(), self._child_channel.fileno()
-        return subprocess.Popen(
-            [sys.executable, "-P", "-m", PROGRAM, *map(str, descriptors), self._address],
-            env=self._environment,
-            stdin=subprocess.PIPE,
-            pass_fds=descriptors,
-            start_new_session=True,  # Ctrl-C must not reach it before the broker has stopped.
+        command = python_command("-m", PROGRAM, *descriptors, self._address)
+        return ChildProcess(
+            command, variables=self._environment, descriptors=descriptors, own_session=True
         )
 
     def _on_question(self) -> None:

@@ -11,17 +11,17 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
 from typing import IO, Final
 
+from flowlog.base.processes import ChildProcess, python_command
 from flowlog.cli import options
 
 HOLD: Final = "FLOWLOG_LIFELINE"
@@ -124,7 +124,7 @@ Event = ChildLine | ChildExited | FilesChanged | StopRequested
 Events = SimpleQueue[Event]
 
 
-class Child:
+class Child(ChildProcess):
     """One `flowlog` command as a child process, in a process group of its own.
 
     Ctrl-C in a terminal goes to a whole process group; the children must not see it, so that the
@@ -156,78 +156,23 @@ class Child:
         """
         self.name = name
         own = options.child_environment() | environment(remove=remove_when_orphaned)
-        self._process = subprocess.Popen(
-            # -P: a user's queue.py in the current folder must not shadow Python's own.
-            [sys.executable, "-P", "-m", "flowlog", *arguments],
-            stdin=subprocess.PIPE,
-            stdout=output,
-            stderr=subprocess.PIPE if read_errors else output,
-            env={**os.environ, **own, **(variables or {}), SECRETS: "1" if secrets else ""},
-            start_new_session=True,
+        super().__init__(
+            python_command("-m", "flowlog", *arguments),
+            output=output,
+            errors=(lambda line: events.put(ChildLine(name, line))) if read_errors else output,
+            variables={**own, **(variables or {}), SECRETS: "1" if secrets else ""},
+            own_session=True,
         )
         if secrets:
-            assert self._process.stdin is not None
-            with suppress(BrokenPipeError):  # It has ended, which `events` will tell.
-                self._process.stdin.write(json.dumps(secrets).encode() + b"\n")
-                self._process.stdin.flush()
-        self._reader: threading.Thread | None = None
-        if read_errors:
-            self._reader = self._thread(self._read_errors, events)
-        self._thread(self._wait, events)
-
-    @property
-    def pid(self) -> int:
-        return self._process.pid
-
-    @property
-    def exit_code(self) -> int | None:
-        """None while it runs."""
-        return self._process.poll()
+            self.send(json.dumps(secrets).encode() + b"\n")
+        threading.Thread(
+            target=lambda: events.put(ChildExited(name, self.finish(), self)), daemon=True
+        ).start()
 
     def stop(self, timeout_s: float = STOP_SECONDS) -> None:
         """Send SIGTERM, wait, and kill it after the timeout."""
-        self.request_stop()
-        try:
-            self._process.wait(timeout_s)
-        except subprocess.TimeoutExpired:
-            self.kill()
-        self._close()
-
-    def request_stop(self) -> None:
-        """Send SIGTERM."""
-        with suppress(ProcessLookupError):
-            self._process.terminate()
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait."""
-        with suppress(ProcessLookupError):
-            self._process.kill()
-        self._process.wait()
-
-    def _close(self) -> None:
-        if self._process.stdin is not None:
-            self._process.stdin.close()
-        if self._reader is not None:
-            self._reader.join(1)
-
-    def _thread(self, function: object, events: Events) -> threading.Thread:
-        assert callable(function)
-        thread = threading.Thread(target=function, args=(events,), daemon=True)
-        thread.start()
-        return thread
-
-    def _wait(self, events: Events) -> None:
-        exit_code = self._process.wait()
-        if self._reader is not None:
-            self._reader.join(5)  # queue its last lines before its exit
-        events.put(ChildExited(self.name, exit_code, self))
-
-    def _read_errors(self, events: Events) -> None:
-        stream = self._process.stderr
-        assert stream is not None
-        with stream:
-            for line in stream:
-                events.put(ChildLine(self.name, line.decode("utf-8", "replace").rstrip("\r\n")))
+        self.terminate()
+        self.finish(kill_after_s=timeout_s)
 
 
 @contextmanager

@@ -115,7 +115,7 @@ class DevSession:
         try:
             self.stop_worker()
             for broker in self._brokers.values():
-                broker.request_stop()
+                broker.terminate()
             for broker in self._brokers.values():
                 broker.stop()
         finally:
@@ -125,7 +125,7 @@ class DevSession:
         """End everything now and delete the temporary folder."""
         for child in (self.worker, *self._brokers.values()):
             if child is not None:
-                child.kill()
+                child.finish(kill_after_s=0)
         if self.is_temporary:
             shutil.rmtree(self.data_dir, ignore_errors=True)
 

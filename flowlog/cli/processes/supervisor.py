@@ -7,13 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from flowlog.base.backoff import Backoff
 from flowlog.cli.exits import ExitCode
 
 from .children import Child, ChildExited, ChildLine, Events, StopRequested
 from .session import wait_event
 
-FIRST_PAUSE_S: Final = 1.0
-LONGEST_PAUSE_S: Final = 30.0
+BACKOFF_S: Final = Backoff(1.0, 30.0)
 SETTLED_S: Final = 60.0
 MOST_RESTARTS: Final = 5
 
@@ -37,7 +37,7 @@ class RestartPolicy:
         self.failures = 1 if ran_s >= SETTLED_S else self.failures + 1
         if self.failures > MOST_RESTARTS:
             return None
-        return float(min(FIRST_PAUSE_S * 2 ** (self.failures - 1), LONGEST_PAUSE_S))
+        return BACKOFF_S.pause(self.failures)
 
 
 @dataclass
@@ -129,6 +129,6 @@ class Supervisor:
     def _stop(self, slots: list[_Slot]) -> None:
         running = [slot.child for slot in slots if slot.child is not None]
         for child in running:
-            child.request_stop()
+            child.terminate()
         for child in running:
             child.stop()

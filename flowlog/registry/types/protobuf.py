@@ -11,8 +11,6 @@ if it normalizes the schema, or has it as text with `map<>` (`ProtobufSchema.toM
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -26,6 +24,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 from google.protobuf.message import DecodeError
 
 from flowlog.base.extras import require
+from flowlog.base.processes import python_command, run_program
 from flowlog.registry.errors import InvalidSchemaError, RegistryError
 from flowlog.registry.json_text import as_json
 from flowlog.registry.schemas import Resolved
@@ -240,14 +239,12 @@ def _compile(text: str, imports: dict[str, Any]) -> Any:
         (folder / "text" / _OWN_NAME).write_bytes(text.encode(errors="replace"))
         (folder / "in").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
         options = "-Itext", "--descriptor_set_in=in", "--descriptor_set_out=out", _OWN_NAME
+        command = python_command("-m", "grpc_tools.protoc", *options)
         try:
-            done = subprocess.run(
-                [sys.executable, "-P", "-m", "grpc_tools.protoc", *options],
-                cwd=folder,
-                capture_output=True,
-                timeout=COMPILE_TIMEOUT_S,
+            done = run_program(
+                command, folder=folder, timeout_s=COMPILE_TIMEOUT_S, keep_errors=True
             )
-        except subprocess.TimeoutExpired:
+        except TimeoutError:
             raise RegistryError("protoc takes too long", code="REGISTRY_UNAVAILABLE") from None
         if done.returncode:
             said = done.stderr.decode(errors="replace").replace(f"{_OWN_NAME}:", "line ")

@@ -9,11 +9,8 @@ from __future__ import annotations
 
 import logging
 import os
-import subprocess
 import sys
 import threading
-from collections import deque
-from contextlib import suppress
 from dataclasses import replace
 from types import TracebackType
 from typing import IO, Final, Self
@@ -21,6 +18,7 @@ from typing import IO, Final, Self
 import msgspec
 
 from flowlog.base.logs import configure_logging, relay, say, text_lines
+from flowlog.base.processes import ChildProcess, python_command
 from flowlog.base.text_files import data_path
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
@@ -34,9 +32,8 @@ from .shipping import pack_app, unpack_with_properties
 from .worker import DEFAULT_STATE_DIR, Worker, new_worker
 
 CHILD: Final = "from flowlog.streams.runtime.worker_processes import work; work()"
-READY: Final = b"ready\n"
+READY: Final = "ready"
 READY_CHECK_S: Final = 0.1
-LINES_KEPT: Final = 20
 STOP_WAIT_S: Final = 60.0
 
 
@@ -104,63 +101,34 @@ class Workers:
         self._app.set_query_service(None)
         children, self._children = self._children, []
         for child in children:
-            child.request_stop()
-        return [failure for child in children if (failure := child.wait())]
+            child.close_input()
+        return [failure for child in children if (failure := child.failure())]
 
 
-class _Child:
+class _Child(ChildProcess):
     def __init__(self, name: str, order: ChildSettings, packed_app: bytes) -> None:
-        self.name = name
-        # In a session of its own: Ctrl-C is for the parent, which then closes it.
-        self._process = subprocess.Popen(
-            [sys.executable, "-c", CHILD],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            start_new_session=True,
-        )
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        assert self._process.stderr is not None
-        self._input: IO[bytes] = self._process.stdin
-        self._output: IO[bytes] = self._process.stdout
-        self._last_lines: deque[str] = deque(maxlen=LINES_KEPT)
-        self._printer = threading.Thread(target=self._print, args=(self._process.stderr,))
-        self._printer.daemon = True
-        self._printer.start()
-        with suppress(BrokenPipeError):  # It has ended; `wait_until_ready` says why.
-            _write_part(self._input, msgspec.msgpack.encode(order))
-            _write_part(self._input, packed_app)
+        self.name, self._last_line, self._ready = name, "no output", threading.Event()
+        command = python_command("-c", CHILD)
+        super().__init__(command, output=self._hear, errors=self._print, own_session=True)
+        for part in msgspec.msgpack.encode(order), packed_app:
+            self.send(len(part).to_bytes(8, "big") + part)
 
     def wait_until_ready(self) -> None:
-        if self._output.readline() != READY:
-            self.request_stop()
-            raise FlowlogError(self.wait() or f"{self.name} ended", code="WORKER_FAILED")
+        if not self.wait_for(self._ready):
+            raise FlowlogError(self.failure() or f"{self.name} ended", code="WORKER_FAILED")
 
-    def request_stop(self) -> None:
-        with suppress(BrokenPipeError):
-            self._input.close()
-
-    def wait(self) -> str:
+    def failure(self) -> str:
         """Wait for the child to exit; return the failure reason, or "" on success."""
-        try:
-            exit_code = self._process.wait(STOP_WAIT_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            exit_code = self._process.wait()
-        self._printer.join(STOP_WAIT_S)
-        self._output.close()
-        if exit_code == 0:
-            return ""
-        last = self._last_lines[-1] if self._last_lines else "no output"
-        return f"{self.name} ended with exit code {exit_code}: {last}"
+        code = self.finish(kill_after_s=STOP_WAIT_S)
+        return f"{self.name} ended with exit code {code}: {self._last_line}" if code else ""
 
-    def _print(self, errors: IO[bytes]) -> None:
-        with errors:
-            for line in errors:
-                text = line.decode(errors="replace").rstrip()
-                self._last_lines.append(text_lines(text)[0])
-                relay(self.name, text)
+    def _hear(self, line: str) -> None:
+        if line == READY:
+            self._ready.set()
+
+    def _print(self, line: str) -> None:
+        self._last_line = text_lines(line)[0]
+        relay(self.name, line)
 
 
 def work() -> None:
@@ -194,12 +162,7 @@ def _report_ready(worker: Worker, stop: threading.Event, ready: IO[bytes]) -> No
         if stop.wait(READY_CHECK_S):
             return
     with ready:
-        ready.write(READY)
-
-
-def _write_part(stream: IO[bytes], part: bytes) -> None:
-    stream.write(len(part).to_bytes(8, "big") + part)
-    stream.flush()
+        ready.write(f"{READY}\n".encode())
 
 
 def _read_part() -> bytes:

@@ -10,16 +10,15 @@ import faulthandler
 import logging
 import os
 import signal
-import subprocess
 import sys
 import threading
 from collections import Counter, deque
 from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from flowlog.base.logs import configure_logging
+from flowlog.base.processes import ChildProcess, python_command
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.runtime.shipping import unpack_with_properties
 from flowlog.streams.runtime.worker import Worker
@@ -40,20 +39,8 @@ class WorkerProcess:
         self.heard = Counter[str]()
         self.address = ""
         self.lines: deque[str] = deque(maxlen=_LINES_KEPT)
-        self._process = subprocess.Popen(
-            [sys.executable, "-c", _CHILD, app_file, bootstrap, state_dir, "1" * http],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            errors="replace",
-        )
-        self._readers = [
-            threading.Thread(target=self._hear, args=(self._process.stdout,), daemon=True),
-            threading.Thread(target=self._keep, args=(self._process.stderr,), daemon=True),
-        ]
-        for reader in self._readers:
-            reader.start()
+        command = python_command("-c", _CHILD, app_file, bootstrap, state_dir, "1" * http)
+        self._process = ChildProcess(command, output=self._hear, errors=self.lines.append)
 
     @property
     def exit_code(self) -> int | None:
@@ -78,40 +65,24 @@ class WorkerProcess:
         self._process.send_signal(signal.SIGCONT)
 
     def request_stop(self) -> None:
-        assert self._process.stdin is not None
-        with suppress(BrokenPipeError):
-            self._process.stdin.close()
+        self._process.close_input()
 
     def end_with_stacks(self) -> None:
         """End a worker that seems to hang. Afterwards `lines` shows where each thread was."""
         self._process.send_signal(signal.SIGUSR1)
-        with suppress(subprocess.TimeoutExpired):
-            self._process.wait(_STACKS_S)
-        self.kill()
+        self._process.finish(kill_after_s=_STACKS_S)
 
     def kill(self) -> None:
         """Safe to call twice. Afterwards `lines` is complete."""
-        self._process.kill()
-        self._process.wait()
-        self.request_stop()
-        for reader in self._readers:
-            reader.join(1.0)  # A child of the connector may hold the pipes.
+        self._process.finish(kill_after_s=0)
 
     def _say(self, line: str) -> None:
-        with suppress(BrokenPipeError):  # The next wait finds that it has ended.
-            print(line, file=self._process.stdin, flush=True)
+        self._process.send(f"{line}\n".encode())
 
-    def _hear(self, output: Any) -> None:
-        with output:
-            for word in map(str.strip, output):
-                if ":" in word:
-                    self.address = word
-                self.heard[word] += 1
-
-    def _keep(self, errors: Any) -> None:
-        with errors:
-            for line in errors:
-                self.lines.append(line.rstrip())
+    def _hear(self, word: str) -> None:
+        if ":" in word:
+            self.address = word
+        self.heard[word] += 1
 
 
 def work() -> None:
