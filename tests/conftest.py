@@ -19,6 +19,9 @@ from unittest.mock import Mock
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
+from flowlog.records import native
+from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
+
 # Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
@@ -41,6 +44,8 @@ settings.load_profile("default")
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if os.environ.get("FLOWLOG_CI") and native.codec is None:
+        raise pytest.UsageError(f"CI must test the native codec: {native.why_missing}")
     # After `gc.freeze`, hypothesis cannot see who refers to its own random generator.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
     gc.set_threshold(20_000)  # With the default, collections take up to a fifth of the CPU time.
@@ -61,6 +66,36 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if hasattr(config, "workerinput"):
         long_ones = Path(__file__).parent / "e2e"
         items.sort(key=lambda item: long_ones not in item.path.parents)
+
+
+@pytest.fixture(scope="session")
+def kafka(tmp_path_factory):
+    """One node of Apache Kafka 4, for tests marked `kafka`."""
+    from tests.e2e.kafka_broker import single_node
+
+    with single_node(tmp_path_factory.mktemp("kafka"), BROKER_PROPERTIES) as node:
+        yield node
+
+
+@pytest.fixture(scope="session")
+def older_kafka(tmp_path_factory):
+    """As `kafka`, in version 3: it has only classic groups and the first transaction protocol."""
+    from tests.e2e.kafka_broker import OLDER, single_node
+
+    with single_node(tmp_path_factory.mktemp("kafka"), BROKER_PROPERTIES, OLDER) as node:
+        yield node
+
+
+@pytest.fixture(
+    params=[
+        "flowlog_broker",
+        pytest.param("kafka", marks=pytest.mark.kafka),
+        pytest.param("older_kafka", marks=pytest.mark.kafka),
+    ]
+)
+def each_broker(request):
+    """Runs a test on flowlog's broker and on both versions of Apache Kafka."""
+    return request.getfixturevalue(request.param)
 
 
 @pytest.fixture(autouse=True)

@@ -74,7 +74,7 @@ def test_a_secured_cluster_is_restored_and_its_first_broker_replaced(tmp_path, m
                 f"cluster quorum add {node} --address {address} --apply --profile admin --timeout 60"
             )
         restored.stop()
-        # As the restore's guide says, the file lists only the first broker.
+        # With this file alone, an empty first broker would found a cluster.
         config.write_text(re.sub(f"{VOTERS} = .*", f'{VOTERS} = "1@{first}"', config.read_text()))
         start(1, "replaced", f"--join {second}")
     assert (

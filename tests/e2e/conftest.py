@@ -17,7 +17,7 @@ import pytest
 from flowlog.records import native
 from tests.conformance.running import served_versions
 from tests.e2e.clients.aio import AioKafkaClient
-from tests.e2e.clients.cache import UnavailableError
+from tests.e2e.clients.cache import UnavailableError, skip_unless_ci
 from tests.e2e.clients.confluent import ConfluentClient
 from tests.e2e.clients.franz import FranzGoClient
 from tests.e2e.clients.java import JavaClient
@@ -104,7 +104,7 @@ def _new_client(library: str, bootstrap: str) -> Client:
     try:
         return CLIENTS[library](bootstrap)
     except UnavailableError as reason:
-        pytest.skip(str(reason))
+        skip_unless_ci(reason)
 
 
 @pytest.fixture(scope="module", params=[pytest.param(name, id=name) for name in CLIENTS])
@@ -148,7 +148,7 @@ def node() -> Mapping[str, str]:
     try:
         return node_environment()
     except UnavailableError as reason:
-        pytest.skip(str(reason))
+        skip_unless_ci(reason)
 
 
 def _leads(admin: Client, topic: str) -> bool:

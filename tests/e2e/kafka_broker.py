@@ -25,6 +25,8 @@ from tests.conformance.connection import ClosedError
 from tests.conformance.running import served_versions
 from tests.e2e.clients import cache
 
+NEWEST: Final = "4.3.0"
+OLDER: Final = os.environ.get("FLOWLOG_TEST_OLDER_KAFKA", "3.9.1")
 CLUSTER_ID: Final = "AAAAAAAAQACAAAAAAAAAAA"
 CONTROLLER_ID: Final = 100
 START_S: Final = 180.0
@@ -45,7 +47,7 @@ def distribution(script: Path, folder: Path) -> Path:
     return folder
 
 
-def fetched_distribution() -> Path:
+def fetched_distribution(version: str = NEWEST) -> Path:
     """A distribution with the broker alone, which Maven fetches once.
 
     Raises:
@@ -56,10 +58,11 @@ def fetched_distribution() -> Path:
     def fetch(folder: Path) -> None:
         shutil.copytree(sources, folder / "bin")
         command = ["mvn", "-B", "-q", "dependency:copy-dependencies", "-DincludeScope=runtime"]
+        command.append(f"-Dkafka.version={version}")
         cache.run([*command, "-DoutputDirectory=../libs"], folder / "bin", timeout_s=600)
 
     cache.require("java", "mvn")
-    return cache.made("apache-kafka", sources.iterdir(), fetch)
+    return cache.made(f"apache-kafka-{version}", sources.iterdir(), fetch)
 
 
 class KafkaNode(BrokerProcess):
@@ -142,6 +145,24 @@ class KafkaNode(BrokerProcess):
         context = ssl.create_default_context(cafile=self.authority)
         with socket.create_connection(("127.0.0.1", self.port), timeout=5) as plain:
             context.wrap_socket(plain, server_hostname="127.0.0.1").close()
+
+
+def single_node(folder: Path, properties: Mapping[str, str], version: str = NEWEST) -> KafkaNode:
+    """A Kafka that is its own controller. It is not started yet."""
+    port, controller_port = free_ports(2)
+    own = {
+        "node.id": "1",
+        "process.roles": "broker,controller",
+        "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
+        "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}",
+    }
+    for topic in "offsets.topic", "transaction.state.log", "share.coordinator.state.topic":
+        own |= {
+            f"{topic}.{name}": "1" for name in ("num.partitions", "replication.factor", "min.isr")
+        }
+    node = KafkaNode(folder, own | dict(properties), fetched_distribution(version))
+    node.port = port
+    return node
 
 
 class MixedCluster(ClusterProcess):

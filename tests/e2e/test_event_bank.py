@@ -17,10 +17,9 @@ import pytest
 import flowlog as fl
 from examples.event_bank import app as bank
 from examples.event_bank.app import Deposit, Received, Sent, Transfer, Withdraw, accounts
-from flowlog.base.ports import free_ports
 from flowlog.client.errors import ClientError
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+from tests.e2e.kafka_broker import single_node
 from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -197,17 +196,7 @@ def test_ten_thousand_commands(broker, tmp_path):
 @pytest.mark.slow
 @pytest.mark.kafka
 def test_ten_thousand_commands_on_apache_kafka(tmp_path):
-    port, controller_port = free_ports(2)
-    properties = {
-        **BROKER,
-        "node.id": "1",
-        "process.roles": "broker,controller",
-        "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
-        "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}",
-    }
-    node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
-    node.port = port
-    with node:
+    with single_node(tmp_path / "kafka", BROKER) as node:
         run_with_kills(node, tmp_path, commands=10_000, worker_kills=20, broker_kills=3)
 
 

@@ -16,6 +16,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
 from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.clients.cache import skip_unless_ci
 
 TOPIC = "filling"
 VALUE_BYTES = 100_000
@@ -31,7 +32,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     try:
         mounted = subprocess.run(mount, capture_output=True, text=True, check=False)
     except FileNotFoundError:
-        pytest.skip("there is no mount command")
+        skip_unless_ci("there is no mount command")
     if mounted.returncode:
         pytest.skip(f"a small file system cannot be mounted: {mounted.stderr.strip()}")
     try:

@@ -8,7 +8,6 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer
 
-from flowlog.base.ports import free_ports
 from flowlog.cli.main import main
 from flowlog.client.group_offsets import group_lag, lag_notes
 from flowlog.client.groups import alter_offsets
@@ -19,34 +18,10 @@ from flowlog.testing.cluster_process import ClusterProcess
 from flowlog.wire import unread
 from tests.e2e.clients.sharing import ConfluentShareMember, Verdict
 from tests.e2e.group_config import set_group_config
-from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.scraping import cluster_of
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
-
-
-@pytest.fixture(scope="module")
-def kafka(tmp_path_factory):
-    port, controller_port = free_ports(2)
-    properties = {
-        "node.id": "1",
-        "process.roles": "broker,controller",
-        "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
-        "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}",
-        "offsets.topic.num.partitions": "1",
-        "offsets.topic.replication.factor": "1",
-        "transaction.state.log.num.partitions": "1",
-        "transaction.state.log.replication.factor": "1",
-        "transaction.state.log.min.isr": "1",
-        "share.coordinator.state.topic.num.partitions": "1",
-        "share.coordinator.state.topic.replication.factor": "1",
-        "share.coordinator.state.topic.min.isr": "1",
-    }
-    node = KafkaNode(tmp_path_factory.mktemp("kafka"), properties, fetched_distribution())
-    node.port = port
-    with node:
-        yield node
 
 
 @pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"])

@@ -38,6 +38,7 @@ from tests.e2e.broker_proxy import (
     TXN_OFFSET_COMMIT,
     BrokerProxy,
 )
+from tests.e2e.clients.cache import skip_unless_ci
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 
@@ -239,7 +240,7 @@ def test_a_socket_timeout_may_be_longer_than_a_transaction(shop, processing):
 def certificates(tmp_path_factory):
     """`trusted/` has the proxy's certificate under its hashed name; `empty/` has none."""
     if shutil.which("openssl") is None:
-        pytest.skip("there is no openssl on the PATH")
+        skip_unless_ci("there is no openssl on the PATH")
     folder = tmp_path_factory.mktemp("tls")
     for name in ("trusted", "empty"):
         (folder / name).mkdir()

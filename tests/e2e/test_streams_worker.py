@@ -141,8 +141,8 @@ class RunningWorker:
 
 
 @pytest.fixture
-def words(flowlog_broker: Any, tmp_path: Path) -> WordCount:
-    return WordCount(flowlog_broker.bootstrap, tmp_path)
+def words(each_broker: Any, tmp_path: Path) -> WordCount:
+    return WordCount(each_broker.bootstrap, tmp_path)
 
 
 def counted(words: WordCount, *workers: RunningWorker) -> Callable[[], bool]:
@@ -258,6 +258,7 @@ def test_two_workers_share_and_one_takes_over(words: WordCount) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("each_broker", ["flowlog_broker"], indirect=True)  # Kafka's stay classic.
 def test_a_group_goes_over_to_the_new_protocol_worker_by_worker(words: WordCount) -> None:
     with words.worker("two") as new:
         with words.worker("one", protocol="classic") as old:

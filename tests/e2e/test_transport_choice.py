@@ -16,7 +16,6 @@ from flowlog.records import native
 from flowlog.streams.runtime.direct import group_input
 from flowlog.streams.runtime.direct.choice import choose_transport
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
-from tests.e2e.test_lag import kafka as kafka
 
 PARTITIONS = 4
 

@@ -54,9 +54,9 @@ ROUND = 200
 @pytest.mark.thorough
 @on_both_transports()
 def test_an_open_transaction_of_a_lost_worker_is_aborted(
-    flowlog_broker: Any, tmp_path: Path, wakes: bool, partitions: int
+    each_broker: Any, tmp_path: Path, wakes: bool, partitions: int
 ) -> None:
-    name, bootstrap = f"app-{uuid4().hex[:8]}", flowlog_broker.bootstrap
+    name, bootstrap = f"app-{uuid4().hex[:8]}", each_broker.bootstrap
     cluster, trap = Cluster(ClientSettings(bootstrap=bootstrap)), tmp_path / "trap"
     (tmp_path / "app.py").write_text(APP.format(name=name, partitions=partitions))
 

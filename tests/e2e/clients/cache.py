@@ -9,10 +9,18 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
+from typing import NoReturn
 
 
 class UnavailableError(Exception):
     """A toolchain or its packages cannot be had here; the message says which and why."""
+
+
+def skip_unless_ci(reason: object) -> NoReturn:
+    """Skip a test whose tool is missing or cannot be built. In CI, fail it."""
+    import pytest
+
+    (pytest.fail if os.environ.get("FLOWLOG_CI") else pytest.skip)(str(reason))
 
 
 def require(*tools: str) -> None:

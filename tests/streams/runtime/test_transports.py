@@ -18,7 +18,6 @@ from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.transport import MemoryTransport
 from flowlog.streams.runtime.ports import OFFSET_UNKNOWN, CommitRefusedError, Committed
-from tests.e2e.test_lag import kafka as kafka
 
 PATIENCE_S = 60
 POLL_S = 0.02
@@ -149,7 +148,8 @@ KAFKA = pytest.mark.e2e, pytest.mark.thorough
         pytest.param("kafka, classic", marks=KAFKA),
         pytest.param("direct", marks=KAFKA),
         pytest.param("direct, classic", marks=KAFKA),
-        pytest.param("direct, Apache Kafka", marks=[pytest.mark.kafka, pytest.mark.slow]),
+        pytest.param("direct, Apache Kafka", marks=pytest.mark.kafka),
+        pytest.param("direct, older Apache Kafka, classic", marks=pytest.mark.kafka),
     ]
 )
 def site(request):
@@ -158,6 +158,7 @@ def site(request):
         transport = MemoryTransport(MemoryCluster(is_incremental=not is_classic))
     else:
         broker = "kafka" if "Apache" in request.param else "flowlog_broker"
+        broker = "older_kafka" if "older" in request.param else broker
         classic = {"group.protocol": "classic", "heartbeat.interval.ms": "100"}
         bootstrap = request.getfixturevalue(broker).bootstrap
         settings = ClientSettings(bootstrap=bootstrap, properties=classic if is_classic else {})

@@ -45,7 +45,6 @@ from flowlog.streams.runtime.ports import (
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import API_VERSIONS, FIND_COORDINATOR, BrokerProxy
 from tests.e2e.running_worker import read_committed
-from tests.e2e.test_lag import kafka as kafka
 from tests.e2e.waiting import wait_until
 from tests.own_broker import flowlog_broker as flowlog_broker
 
@@ -55,7 +54,7 @@ HEARTBEAT = 68
 PATIENCE_S = 120
 BROKERS = [
     pytest.param("flowlog_broker", marks=pytest.mark.thorough),
-    pytest.param("kafka", marks=[pytest.mark.kafka, pytest.mark.slow]),
+    pytest.param("kafka", marks=pytest.mark.kafka),
 ]
 on_both = pytest.mark.parametrize("site", BROKERS, indirect=True)
 thorough = pytest.mark.thorough
