@@ -1,6 +1,7 @@
 """`fl.io.http`, against a server on loopback."""
 
 import json
+import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
@@ -10,12 +11,14 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.testing import Numbered
+from tests.broker.security.secured import Keys
 
 
 class Receiver:
     """Gives its `answers` in turn, then what `judge` says of the body. It keeps what it accepts."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
+        self.tls = tls
         self.requests, self.accepted, self.answers, self.port = [], [], [], 0
         self.judge = lambda body: 200
         self.start()
@@ -42,6 +45,8 @@ class Receiver:
                 pass
 
         self._server = ThreadingHTTPServer(("127.0.0.1", self.port), Handler)
+        if self.tls:
+            self._server.socket = self.tls.wrap_socket(self._server.socket, server_side=True)
         self.port = self._server.server_port
         threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
 
@@ -78,6 +83,23 @@ def test_a_record_has_its_key_and_the_same_idempotency_key_each_time(receiver):
     assert (first.headers["authorization"], first.headers["x-token"]) == ("Basic YW5uOnBAc3M=", "t")
     assert first.headers["idempotency-key"] == second.headers["idempotency-key"]
     assert not any(secret in repr(sink) for secret in ("p%40ss", "YW5u", "to=x"))
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "another.invalid"])
+def test_a_certificate_needs_the_authority_and_the_hosts_name(tmp_path, host, request):
+    keys, tls = Keys(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(keys.certificate("server", [host]))
+    receiver = Receiver(tls)
+    request.addfinalizer(receiver.kill)
+    url = receiver.url.replace("http", "https")
+    with pytest.raises(ConnectionError, match="certificate verify failed"):
+        write(fl.io.http(url), ("k", None))
+    if host in url:
+        write(fl.io.http(url, ca=keys.ca), ("k", None))
+        assert receiver.accepted == [None]
+    else:
+        with pytest.raises(ConnectionError, match="mismatch"):
+            write(fl.io.http(url, ca=keys.ca), ("k", None))
 
 
 def test_the_path_is_escaped_once(receiver):
