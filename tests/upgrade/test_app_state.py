@@ -192,7 +192,7 @@ def test_the_checks_fail_without_the_migration_of_keys(tmp_path):
         with closing(shop):
             begin(shop, FIRST)
             shop.sell(31)
-            with shop.worker(TREE, without="admin.starting.choose_spelling") as running:
+            with shop.worker(TREE, without="choose_spelling") as running:
                 # Each buyer has a second total, so `Shop.check` can never pass.
                 running.wait_until(lambda: len(shop.found()["uuid"]), 2 * len(BUYERS))
                 assert len(shop.expected()["uuid"]) == len(BUYERS)

@@ -139,6 +139,10 @@ if fault := os.environ.get("SHOP_FAULT"):  # For the first release: records wait
         Committer._commit_offsets = die_before_commit
 
 if removed := os.environ.get("SHOP_WITHOUT"):  # For the working tree: a migration does nothing.
-    from unittest import mock
+    from importlib import import_module
+    from pathlib import Path
 
-    mock.patch(f"flowlog.streams.runtime.{removed}", return_value=None).start()
+    package = Path(fl.__file__).parent
+    [file] = (one for one in package.rglob("*.py") if f"def {removed}(" in one.read_text())
+    module = import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
+    getattr(module, removed).__code__ = (lambda *_, **__: None).__code__  # for all its importers
