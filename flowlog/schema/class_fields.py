@@ -1,0 +1,136 @@
+"""The fields of each kind of class: dataclass, Struct, pydantic, attrs, TypedDict and NamedTuple."""
+
+from __future__ import annotations
+
+import dataclasses
+import typing
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
+
+NO_DEFAULT: Final[Any] = msgspec.NODEFAULT
+
+
+class ClassField(NamedTuple):
+    """A field as its class declares it. `notes` are what pydantic has taken out of `Annotated`."""
+
+    name: str
+    hint: Any
+    default: Any = NO_DEFAULT
+    factory: Any = NO_DEFAULT
+    alias: str | None = None
+    other_names: tuple[str, ...] = ()
+    may_be_unset: bool = False
+    notes: tuple[Any, ...] = ()
+
+
+def class_fields(annotation: Any) -> list[ClassField] | None:
+    """None unless it is a class with fields."""
+    cls = typing.get_origin(annotation) or annotation
+    if (declared := pydantic_fields(cls)) is not None:
+        return [_pydantic_field(name, one) for name, one in declared.items()]
+    if issubclass(cls, msgspec.Struct):
+        return [
+            ClassField(one.name, one.type, one.default, one.default_factory, one.encode_name)
+            for one in msgspec.structs.fields(annotation)
+        ]
+    if dataclasses.is_dataclass(cls):
+        hints = _hints(cls)
+        return [
+            ClassField(one.name, hints[one.name], _given(one.default), _given(one.default_factory))
+            for one in dataclasses.fields(cls)
+        ]
+    if hasattr(cls, "__required_keys__"):
+        return [
+            ClassField(name, hint, may_be_unset=not _is_required_key(cls, name, hint))
+            for name, hint in _hints(cls).items()
+        ]
+    if hasattr(cls, "_field_defaults") and (hints := _hints(cls)):
+        defaults = cls._field_defaults
+        return [
+            ClassField(name, one, defaults.get(name, NO_DEFAULT)) for name, one in hints.items()
+        ]
+    if hasattr(cls, "__attrs_attrs__") and (hints := _hints(cls)):
+        return [_attrs_field(one, hints.get(one.name, Any)) for one in cls.__attrs_attrs__]
+    return None
+
+
+def pydantic_fields(cls: Any) -> dict[str, Any] | None:
+    """The `FieldInfo`s of a pydantic model or dataclass. None for any other class."""
+    if not hasattr(cls, "__pydantic_validator__"):
+        return None
+    return getattr(cls, "model_fields", None) or getattr(cls, "__pydantic_fields__", {})
+
+
+def writes_aliases(models: list[Any]) -> bool:
+    """The aliases of pydantic models are written, unless one of them would not be read back."""
+    fields = [one for model in models for one in (pydantic_fields(model) or {}).values()]
+    return all(one.serialization_alias == one.validation_alias for one in fields)
+
+
+def type_variables(annotation: Any, field: str) -> dict[Any, Any]:
+    """What the type variables in a field's annotation stand for, also if the field is inherited."""
+    cls = typing.get_origin(annotation) or annotation
+    own = dict(zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False))
+    # msgspec and pydantic fill in the variables of base classes themselves.
+    if issubclass(cls, msgspec.Struct) or hasattr(cls, "model_fields"):
+        return own
+    for base in vars(cls).get("__orig_bases__", cls.__bases__):
+        parent = typing.get_origin(base) or base
+        if isinstance(parent, type) and _hints(parent).get(field) == _hints(cls).get(field, Any):
+            return type_variables(filled_in(base, own), field)
+    return own
+
+
+def is_generic(hint: Any) -> bool:
+    """Whether an annotation has a type variable."""
+    return isinstance(hint, TypeVar) or bool(getattr(hint, "__parameters__", None))
+
+
+def filled_in(hint: Any, variables: dict[Any, Any]) -> Any:
+    """The annotation with types in place of its variables. An unknown variable is its bound."""
+    if isinstance(hint, TypeVar):
+        return variables.get(hint, hint.__bound__ or Any)
+    parameters = () if isinstance(hint, type) else getattr(hint, "__parameters__", ())
+    return hint[tuple(filled_in(one, variables) for one in parameters)] if parameters else hint
+
+
+def _hints(cls: Any) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(cls, include_extras=True)
+    except NameError:  # A class within a function may name itself.
+        return typing.get_type_hints(cls, localns={cls.__name__: cls}, include_extras=True)
+
+
+def _given(default: Any) -> Any:
+    return NO_DEFAULT if default is dataclasses.MISSING else default
+
+
+def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
+    """`__required_keys__` is wrong under `from __future__ import annotations`."""
+    origin: Any = typing.get_origin(hint)
+    if origin in (typing.Required, typing.NotRequired):
+        return origin is typing.Required
+    return name in cls.__required_keys__
+
+
+def _pydantic_field(name: str, info: Any) -> ClassField:
+    choices = getattr(info.validation_alias, "choices", [info.validation_alias])
+    paths = [getattr(one, "path", [one]) for one in choices if one is not None]
+    return ClassField(
+        name,
+        info.annotation,
+        NO_DEFAULT if info.is_required() or info.default_factory else info.default,
+        info.default_factory or NO_DEFAULT,
+        info.serialization_alias,
+        (name, *(path[0] for path in paths if len(path) == 1)),
+        notes=tuple(info.metadata),
+    )
+
+
+def _attrs_field(attribute: Any, hint: Any) -> ClassField:
+    default = attribute.default
+    if hasattr(default, "takes_self"):
+        return ClassField(attribute.name, hint, factory=default.factory)
+    is_missing = type(default).__name__ == "_Nothing"
+    return ClassField(attribute.name, hint, NO_DEFAULT if is_missing else default)

@@ -1,0 +1,302 @@
+"""Finds the type of undeclared data: the cells of a CSV column, or decoded JSON and MessagePack.
+
+Each value is put into a category, and the set of categories gives the type. Values that look like
+numbers or times never become text silently: `TypeFinder.doubts` says why, for the caller to report.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+from . import spellings
+from .model import DECIMAL_PRECISION, SCALAR_CLASSES, DataField, DataType
+from .spellings import ANY, DATE_ORDERS, MISSING
+from .text_reading import Conventions
+
+FIELDS_MAX: Final = 200
+"""A nested object with more different fields is a map in disguise, and stays JSON."""
+DEPTH_MAX: Final = 16
+EXACT_IN_DOUBLE: Final = 2**53
+_VALUE_CHARACTERS_MAX: Final = 100
+_PLACEHOLDERS_MAX: Final = 3
+"""So few different words among numbers stand for missing values, however often they occur."""
+_WORDS_MAX: Final = 200
+"""With so many different words, and more words than values, a column is text beyond doubt."""
+
+_IDENTIFIER: Final = re.compile(
+    r"\+[\d ]{7,}|[-+(]?0\d.*|[-(]?\d{16,}\)?|\d+[eE]\d{3}|[\d ]+ \d+|(\d{1,3}\.){3}\d{1,3}|\d+-"
+)
+"""What may be read as a number, but is more often a phone number, a code, an id or an address."""
+_PAIR: Final = re.compile(r"-?\d+,\d+")
+_AMOUNT: Final = re.compile(r"[-+(]?[$€£¥₹] ?-?\d[\d.,' ]*\)?|[-+]?[\d.,][\d.,' ]*\s?[$€£¥₹%]")
+_OTHER_DATE: Final = re.compile(
+    r"\d{1,4}([-/])\d\d?\1\d{1,4}([ T].*)?|\d\d?\.\d\d?\.\d{4}( .*)?|\d\d?/\d{4}"
+    r"|(\d\d?[- ])?(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[-. ]+\d[-\d,: ]*"
+    r"|\d\d?[- ](jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)|.* \d\d:\d\d:\d\d [a-z]{3,4}( \d{4})?",
+    re.IGNORECASE,
+)
+
+_TYPES: Final = [
+    ({"bool"}, DataType("bool")),
+    ({"int", "long"}, DataType("int", bits=64)),
+    ({"int", "float", "nan"}, DataType("float")),
+    ({"not finite"}, DataType("text")),  # Nan is also a name.
+    ({"number", "not finite"}, DataType("decimal")),
+    ({"date"}, DataType("date")),
+    ({"date", "naive"}, DataType("datetime", has_zone=False)),
+    ({"aware"}, DataType("datetime", has_zone=True)),
+    ({"date", "naive", "aware"}, DataType("datetime")),
+    ({"minutes"}, DataType("text")),
+    ({"time", "minutes"}, DataType("time")),
+    ({"duration"}, DataType("duration")),
+    ({"uuid"}, DataType("uuid")),
+    ({"bytes"}, DataType("bytes")),
+]
+"""The first entry that has all categories of a column gives its type."""
+_NUMBERS: Final = {"int", "long", "huge", "float", "decimal"}
+_LOOKS: Final = {
+    **dict.fromkeys(
+        (*_NUMBERS, "nan", "number", "identifier", "pair", "amount", "quoted"), "number"
+    ),
+    **dict.fromkeys(("date", "naive", "aware", "other date"), "date"),
+    **dict.fromkeys(("time", "minutes"), "time"),
+    "bool": "bool",
+}
+_OBSTACLES: Final = {
+    "identifier": "may be a code or an id",
+    "pair": "may be a list of two numbers",
+    "amount": "has a unit",
+    "quoted": "is a number in quotes",
+    "other date": "is no date of a known form",
+    "minutes": "may be a time of day, a duration or a score",
+    "huge": "has too many digits",
+}
+_WITHOUT_TEXT: Final = {"object", "list", "bytes", "other"}
+
+
+class Doubt(NamedTuple):
+    """Why values that look like numbers, times or truth values are text.
+
+    path: the fields that lead to the values; None stands for the items of a list.
+    value, place: the first value that is in the way, and where it is.
+    reason: continues a sentence about the value.
+    looks_like: "number", "date", "datetime", "time" or "bool".
+    option: an option of `Conventions` that would settle the doubt, with its values; or empty.
+    """
+
+    path: tuple[str | None, ...]
+    value: Any
+    place: Any
+    reason: str
+    looks_like: str
+    option: tuple[str, ...] = ()
+
+
+class TypeFinder:
+    """What the values in one place have been so far."""
+
+    def __init__(
+        self, conventions: Conventions | None = None, *, has_commas: bool = False, depth: int = 0
+    ) -> None:
+        """`has_commas`: commas separate the cells, so `1,2` is no proof of a decimal comma."""
+        self._conventions = conventions or Conventions()
+        self._has_commas = has_commas
+        self._depth = depth
+        self._counts: Counter[str] = Counter()
+        self._examples: dict[str, tuple[Any, Any]] = {}
+        self._words: set[str] = set()
+        self._whole_digits = self._scale = 0
+        self.is_text_for_good = False
+        """Further texts need not be looked at."""
+        self.fields: dict[str, TypeFinder] = {}
+        self.item: TypeFinder | None = None
+        self.date_orders = set(DATE_ORDERS)
+        """Those that fit all dates."""
+
+    # Taking values
+
+    def add_cells(self, counts: Mapping[str, int], place_of: Callable[[str], Any]) -> None:
+        """Take cells of a text file, with how often each occurs."""
+        for cell, count in counts.items():
+            if self.is_text_for_good:
+                return
+            if (text := cell.strip()) not in MISSING:
+                for category in self._categories(text, is_cell=True):
+                    if category not in self._examples:
+                        self._examples[category] = cell, place_of(cell)
+                self._counts[category] += count
+
+    def add(self, value: Any, place: Any = None) -> None:
+        """Take a decoded value. A JSON number that a float would round must be a `Decimal`."""
+        if value is None:
+            return
+        if isinstance(value, str):
+            if self.is_text_for_good:
+                return
+            categories = self._categories(value, is_cell=False)
+        else:
+            categories = [self._value_category(value, place)]
+        for category in categories:
+            self._examples.setdefault(category, (value, place))
+        self._counts[categories[-1]] += 1
+
+    def _value_category(self, value: Any, place: Any) -> str:
+        if type(value) in (int, float, Decimal):
+            return self._number_category(value)
+        if isinstance(value, datetime):
+            return "aware" if value.tzinfo else "naive"
+        if not isinstance(value, dict | list | tuple) or self._depth >= DEPTH_MAX:
+            kinds = (kind for kind, cls in SCALAR_CLASSES.items() if isinstance(value, cls))
+            return next(kinds, "other")
+        if not isinstance(value, dict):
+            self.item = self.item or self._inner()
+            for one in value:
+                self.item.add(one, place)
+            return "list"
+        for name, one in value.items():
+            if name not in self.fields:
+                if not isinstance(name, str) or (self._depth and len(self.fields) == FIELDS_MAX):
+                    return "other"
+                self.fields[name] = self._inner()
+            self.fields[name].add(one, place)
+        return "object"
+
+    def _inner(self) -> TypeFinder:
+        return TypeFinder(self._conventions, depth=self._depth + 1)
+
+    def _number_category(self, value: int | float | Decimal) -> str:
+        _, digits, exponent = Decimal(str(value) if type(value) is float else value).as_tuple()
+        if isinstance(exponent, str):
+            return "nan"
+        self._whole_digits = max(self._whole_digits, len(digits) + exponent)
+        self._scale = max(self._scale, -exponent)
+        if not isinstance(value, int):
+            return "float" if isinstance(value, float) else "decimal"
+        if abs(value) <= EXACT_IN_DOUBLE:
+            return "int"
+        return "long" if -(2**63) <= value < 2**63 else "huge"
+
+    def _categories(self, text: str, *, is_cell: bool) -> list[str]:
+        """The last is the text's category. "unclear" before it marks a date that needs evidence."""
+        found = self._spelling(text, is_cell) if len(text) <= _VALUE_CHARACTERS_MAX else ["text"]
+        if found[-1] == "text" or (found[-1] in _OBSTACLES and found[-1] != "minutes"):
+            if len(self._words) < _WORDS_MAX:
+                self._words.add(text[:_VALUE_CHARACTERS_MAX])
+            else:
+                self.is_text_for_good = self._counts[found[-1]] * 2 > self._counts.total()
+        return found
+
+    def _spelling(self, text: str, is_cell: bool) -> list[str]:
+        if form := self._conventions.date_format:
+            with suppress(ValueError):
+                moment = datetime.strptime(text, form)
+                return [self._moment_category(moment, bool(re.search("%[HIXc]", form)))]
+        if numbers := spellings.number_readings(text):
+            if _IDENTIFIER.fullmatch(text):
+                return ["identifier"]
+            may_be_pair = self._has_commas and self._conventions.decimal is None
+            is_pair = may_be_pair and "." not in numbers and _PAIR.fullmatch(text)
+            return ["quoted" if not is_cell else "pair" if is_pair else "number"]
+        if dates := spellings.date_readings(text):
+            is_short = spellings.has_short_year(text)
+            if form and is_short:
+                return ["other date"]
+            category = self._moment_category(next(iter(dates.values())), spellings.has_clock(text))
+            if ANY in dates or self._conventions.dates in DATE_ORDERS:
+                return [category]
+            self.date_orders &= dates.keys()
+            return ["unclear", category] if is_short or not is_cell else [category]
+        return [_other_category(text, is_cell)]
+
+    def _moment_category(self, moment: datetime, has_clock: bool) -> str:
+        if not has_clock:
+            return "date"
+        return "aware" if moment.tzinfo or self._conventions.tz else "naive"
+
+    # Results
+
+    def data_type(self) -> DataType:
+        """The type that holds all values exactly. The numbers in cells are decimals without a scale.
+
+        It is "null" without a value, "text" for scalars of several kinds, and "json" for other mixtures.
+        """
+        return self._data_type().optional()
+
+    def _data_type(self) -> DataType:
+        categories = self._counts.keys()
+        if not categories:
+            return DataType("null")
+        for held, described in _TYPES:
+            if categories <= held and not self._has_unclear_dates:
+                return described
+        if categories <= _NUMBERS and self._whole_digits + self._scale <= DECIMAL_PRECISION:
+            return DataType("decimal", precision=DECIMAL_PRECISION, scale=self._scale)
+        if categories == {"list"} and self.item:
+            return DataType("list", items=(self.item.data_type(),))
+        if categories == {"object"} and self.fields:
+            fields = (
+                DataField(n, f.data_type(), is_required=False) for n, f in self.fields.items()
+            )
+            return DataType("record", fields=tuple(fields))
+        return DataType("json" if categories & _WITHOUT_TEXT else "text")
+
+    @property
+    def _has_unclear_dates(self) -> bool:
+        return "unclear" in self._examples and len(self.date_orders) != 1
+
+    def doubts(self, *path: str | None) -> Iterator[Doubt]:
+        """The doubts about this place, whose path is given, and about the places within it."""
+        kind = self._data_type().kind
+        if kind in ("text", "json"):
+            yield from self._own_doubt(path)
+        elif self.item:
+            yield from self.item.doubts(*path, None)
+        else:
+            for name, one in self.fields.items():
+                yield from one.doubts(*path, name)
+
+    def _own_doubt(self, path: tuple[str | None, ...]) -> Iterator[Doubt]:
+        looks: Counter[str] = Counter()
+        for category in filter(_LOOKS.__contains__, self._counts):
+            looks[_LOOKS[category]] += self._counts[category]
+        is_mostly_words = self._counts["text"] > looks.total()
+        if not looks or (is_mostly_words and len(self._words) > _PLACEHOLDERS_MAX):
+            return
+        usual = looks.most_common(1)[0][0]
+        has_clock = usual == "date" and self._counts.keys() & {"naive", "aware"}
+        looks_like = "datetime" if has_clock else usual
+        others = [one for one in self._counts if _LOOKS.get(one) != usual]
+        others = [one for one in others if (one, usual) != ("not finite", "number")]
+        obstacles = [one for one in _OBSTACLES if one in self._counts]
+        option: tuple[str, ...] = ()
+        if others:
+            category, reason = others[0], f"is no {looks_like}"
+        elif obstacles:
+            category, reason = obstacles[0], _OBSTACLES[obstacles[0]]
+            option = {"pair": ("decimal", ","), "other date": ("dates", "FORMAT")}.get(category, ())
+        elif self._has_unclear_dates:
+            category, reason = "unclear", "is a date whose order the other values do not settle"
+            option = ("dates", *sorted(self.date_orders or DATE_ORDERS))
+        else:
+            category, reason = list(self._counts)[-1], "fits no number type with the other values"
+        yield Doubt(path, *self._examples[category], reason, looks_like, option)
+
+
+def _other_category(text: str, is_cell: bool) -> str:
+    if ":" in text:
+        with suppress(ValueError):
+            spellings.time_of(text)
+            return "minutes" if len(text) <= len("12:00") else "time"
+    if is_cell and text.lower() in ("true", "false"):
+        return "bool"
+    if spellings.not_finite(text):
+        return "not finite"
+    if _AMOUNT.fullmatch(text):
+        return "amount"
+    return "other date" if _OTHER_DATE.fullmatch(text) else "text"

@@ -1,0 +1,108 @@
+"""The type of a Protobuf message, and its values as dicts. An enum is its name."""
+
+from __future__ import annotations
+
+from datetime import UTC
+from typing import Any, Final
+
+from google.protobuf import json_format, message_factory
+from google.protobuf.descriptor import FieldDescriptor
+
+from .model import DataField, DataType
+
+_SCALARS: Final = {
+    FieldDescriptor.CPPTYPE_BOOL: DataType("bool"),
+    FieldDescriptor.CPPTYPE_DOUBLE: DataType("float"),
+    FieldDescriptor.CPPTYPE_FLOAT: DataType("float", bits=32),
+    FieldDescriptor.CPPTYPE_STRING: DataType("text"),
+    FieldDescriptor.CPPTYPE_INT32: DataType("int", bits=32),
+    FieldDescriptor.CPPTYPE_INT64: DataType("int", bits=64),
+    FieldDescriptor.CPPTYPE_UINT32: DataType("int", bits=32, is_unsigned=True),
+    FieldDescriptor.CPPTYPE_UINT64: DataType("int", bits=64, is_unsigned=True),
+}
+
+
+def type_of_message(descriptor: Any, *enclosing: Any) -> DataType:
+    """The type of the messages that a descriptor describes."""
+    if descriptor.full_name == "google.protobuf.Timestamp":
+        return DataType("datetime", has_zone=True)
+    if descriptor in enclosing:
+        return DataType("reference", name=descriptor.full_name)
+    fields = tuple(
+        DataField(one.name, _field_type(one, descriptor, *enclosing), is_required=False)
+        for one in descriptor.fields
+    )
+    return DataType("record", name=descriptor.full_name, fields=fields)
+
+
+def _field_type(field: Any, *enclosing: Any) -> DataType:
+    if field.message_type is not None:
+        own = type_of_message(field.message_type, *enclosing)
+        if field.message_type.GetOptions().map_entry:
+            parts = tuple(one.type.optional(False) for one in own.fields)
+            return DataType("map", name=own.name, items=parts)
+    elif field.enum_type is not None:
+        symbols = tuple(one.name for one in field.enum_type.values)
+        own = DataType("text", name=field.enum_type.full_name, symbols=symbols)
+    else:
+        own = DataType("bytes") if field.type == field.TYPE_BYTES else _SCALARS[field.cpp_type]
+    if field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED:
+        return DataType("list", items=(own,))
+    return own.optional(field.has_presence)
+
+
+def message_to_plain(described: DataType, message: Any) -> Any:
+    """The message as a value of its described type. Raises ValueError for a time with nanoseconds."""
+    if described.kind == "datetime":
+        if message.nanos % 1000:
+            raise ValueError("a column of times has no nanoseconds")
+        return message.ToDatetime(UTC)
+    if not described.fields:
+        return json_format.MessageToDict(message)
+    return {
+        own.name: None
+        if own.type.is_optional and not message.HasField(own.name)
+        else _to_plain(own.type, field, getattr(message, own.name))
+        for own, field in zip(described.fields, message.DESCRIPTOR.fields, strict=True)
+    }
+
+
+def _to_plain(described: DataType, field: Any, value: Any) -> Any:
+    if described.kind == "list":
+        return [_to_plain(described.items[0], field, one) for one in value]
+    if described.kind == "map":
+        item = field.message_type.fields_by_name["value"]
+        return {key: _to_plain(described.items[1], item, value[key]) for key in sorted(value)}
+    if described.symbols:
+        known = field.enum_type.values_by_number.get(value)
+        return str(value) if known is None else known.name
+    return value if field.message_type is None else message_to_plain(described, value)
+
+
+def message_from_plain(described: DataType, cls: Any, plain: Any) -> Any:
+    """The reverse of `message_to_plain`."""
+    if described.kind == "datetime":
+        (timestamp := cls()).FromDatetime(plain)
+        return timestamp
+    if not described.fields:
+        return json_format.ParseDict(plain, cls())
+    return cls(
+        **{
+            own.name: _from_plain(own.type, field, plain[own.name])
+            for own, field in zip(described.fields, cls.DESCRIPTOR.fields, strict=True)
+            if plain.get(own.name) is not None
+        }
+    )
+
+
+def _from_plain(described: DataType, field: Any, value: Any) -> Any:
+    if described.kind == "list" and isinstance(value, list):
+        return [_from_plain(described.items[0], field, one) for one in value]
+    if described.kind == "map":
+        item = field.message_type.fields_by_name["value"]
+        return {key: _from_plain(described.items[1], item, one) for key, one in value.items()}
+    if described.symbols:
+        return int(value) if str(value).removeprefix("-").isdecimal() else value
+    if field.message_type is None:
+        return value
+    return message_from_plain(described, message_factory.GetMessageClass(field.message_type), value)

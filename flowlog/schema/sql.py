@@ -1,0 +1,97 @@
+"""The column types of PostgreSQL and SQLite."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from .model import ANY_JSON, DataType, Kind
+
+_COLUMN_TYPES: Final[dict[Kind, tuple[str, str]]] = {
+    "bool": ("BOOLEAN", "BOOLEAN"),
+    "int": ("BIGINT", "INTEGER"),
+    "float": ("DOUBLE PRECISION", "REAL"),
+    "decimal": ("NUMERIC", "TEXT"),  # SQLite's numbers have only 15 digits.
+    "text": ("TEXT", "TEXT"),
+    "bytes": ("BYTEA", "BLOB"),
+    "uuid": ("UUID", "TEXT"),
+    "date": ("DATE", "DATE"),
+    "time": ("TIME", "TIME"),
+    "datetime": ("TIMESTAMP WITH TIME ZONE", "DATETIME"),
+    "duration": ("INTERVAL", "INTEGER"),  # in microseconds
+    "json": ("JSONB", "TEXT"),
+}
+"""In PostgreSQL, and in SQLite."""
+_TEXT: Final = ("text", "character varying")
+POSTGRES_HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
+    "int": ("smallint", "integer", "bigint", "numeric"),
+    "float": ("double precision", "real", "numeric"),
+    "text": (*_TEXT, "character", "citext", "enum", "inet", "cidr", "macaddr", "xml", "interval"),
+    "bool": ("boolean",),
+    "bytes": ("bytea",),
+    "decimal": ("numeric",),
+    "date": ("date",),
+    "time": ("time without time zone", "time with time zone"),
+    "duration": ("interval",),
+    "datetime": ("timestamp with time zone", "timestamp without time zone"),
+    "uuid": ("uuid", *_TEXT),
+    "json": ("json", "jsonb", *_TEXT),
+}
+"""The columns of an existing table that take each kind."""
+_POSTGRES: Final = {
+    "boolean": DataType("bool"),
+    "smallint": DataType("int", bits=16),
+    "integer": DataType("int", bits=32),
+    "bigint": DataType("int", bits=64),
+    "real": DataType("float", bits=32),
+    "double precision": DataType("float"),
+    "numeric": DataType("decimal"),
+    "bytea": DataType("bytes"),
+    "uuid": DataType("uuid"),
+    "date": DataType("date"),
+    "time without time zone": DataType("time", has_zone=False),
+    "time with time zone": DataType("time", has_zone=True),
+    "timestamp without time zone": DataType("datetime", has_zone=False),
+    "timestamp with time zone": DataType("datetime", has_zone=True),
+    "interval": DataType("duration"),
+    **dict.fromkeys(("json", "jsonb"), ANY_JSON),
+}
+_SIZES: Final = re.compile(r"\(([-\d,]+)\)")
+
+
+def postgres_type(described: DataType) -> str:
+    """The type of a new column."""
+    match described:
+        case DataType("datetime", has_zone=False):
+            return "TIMESTAMP WITHOUT TIME ZONE"
+        case DataType("time", has_zone=True):
+            return "TIME WITH TIME ZONE"
+        case DataType("int", bits=64, is_unsigned=True):
+            return "NUMERIC(20,0)"
+    return _COLUMN_TYPES[described.column_kind][0]
+
+
+def sqlite_type(described: DataType) -> str:
+    """The type of a new column."""
+    return _COLUMN_TYPES[described.column_kind][1]
+
+
+def split_sizes(spelled: str) -> tuple[str, list[int]]:
+    """A PostgreSQL type without its parentheses, and the numbers in them."""
+    found = _SIZES.search(spelled)
+    return _SIZES.sub("", spelled), list(map(int, found[1].split(","))) if found else []
+
+
+def type_of_postgres(spelled: str) -> DataType:
+    """The type of a column, as `format_type` spells it. Any other type, such as `inet`, is text."""
+    if spelled.endswith("[]"):
+        return DataType("list", items=(type_of_postgres(spelled[:-2]).optional(),))
+    name, sizes = split_sizes(spelled)
+    described = _POSTGRES.get(
+        "interval" if name.startswith("interval ") else name, DataType("text")
+    )
+    if described.kind == "decimal" and sizes:
+        return replace(described, precision=sizes[0], scale=[*sizes, 0][1])
+    return described

@@ -1,0 +1,151 @@
+"""Reads the texts of one column as values of a kind. The column decides what a text with two readings means."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import date, datetime, time
+from typing import Literal, TypeVar
+from zoneinfo import ZoneInfo
+
+from flowlog.errors import ConfigError
+
+from . import spellings
+from .spellings import ANY, DATE_ORDERS
+
+T = TypeVar("T")
+
+Option = Literal["decimal", "dates"]
+
+
+class TwoMeaningsError(Exception):
+    """Only an option can say what a text means. The message continues a sentence about the text."""
+
+    def __init__(self, message: str, hint: str) -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conventions:
+    """What the user says about numbers and dates. None is found out from the data.
+
+    tz: the time zone of times without one. If None, they stay without.
+    as_flags: messages spell an option as on the command line.
+    """
+
+    decimal: str | None = None
+    dates: str | None = None
+    tz: ZoneInfo | None = None
+    as_flags: bool = False
+
+    def __post_init__(self) -> None:
+        if self.decimal not in (None, ".", ","):
+            raise ConfigError(f"{self.decimal!r} is not a decimal mark", hint='give "." or ","')
+        if self.dates not in (None, *DATE_ORDERS) and not self.date_format:
+            raise ConfigError(
+                f"{self.dates!r} does not say how dates are written",
+                hint=f"give {', '.join(DATE_ORDERS)}, or a format such as %d/%m/%y",
+            )
+
+    @property
+    def date_format(self) -> str | None:
+        """`dates`, if it is a format for `strptime`."""
+        return self.dates if self.dates and "%" in self.dates else None
+
+    def spelled(self, name: str, *values: object) -> str:
+        """An option with each of the values, as the user would write it."""
+        start = f"--{name.replace('_', '-')} " if self.as_flags else f"{name}="
+        return " or ".join(f"{start}{value!r}" for value in values)
+
+
+class TextReader:
+    """Its methods raise `TwoMeaningsError`, or a ValueError that continues a sentence about the text."""
+
+    def __init__(
+        self,
+        conventions: Conventions,
+        fitting: Callable[[Option], Set[str]],
+        *,
+        prefers_point: bool = False,
+    ) -> None:
+        """
+        Args:
+            fitting: the decimal marks or the orders of dates that fit all texts of the column.
+            prefers_point: `1.234` has a decimal point unless the column shows otherwise.
+        """
+        self._conventions = conventions
+        self._fitting = fitting
+        self._prefers_point = prefers_point
+        self.mark = conventions.decimal
+        """The decimal mark of a text such as `1.234`, once it is known."""
+        self.short_year: str | None = None
+        """The first date whose century was assumed."""
+
+    def number(self, text: str) -> str:
+        """As a JSON number with all its digits."""
+        readings, mark = spellings.number_readings(text), self._conventions.decimal
+        if mark is None and len(readings) > 1:
+            fitting = self._fitting("decimal")
+            if self._prefers_point and len(fitting) > 1 and "," not in text:
+                fitting = {"."}
+            self.mark = mark = self._choice(readings, fitting, "decimal")
+        return self._reading(readings, mark, "a number", "decimal")
+
+    def day(self, text: str) -> date:
+        moment = self._as_written(text)
+        if moment.time() != time():
+            raise ValueError("has a time of day")
+        return moment.date()
+
+    def moment(self, text: str) -> datetime:
+        moment, zone = self._as_written(text), self._conventions.tz
+        if zone is None or moment.tzinfo is not None:
+            return moment
+        first, second = (moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+        if first.utcoffset() != second.utcoffset():
+            problem = "occurs twice" if first.timestamp() < second.timestamp() else "does not occur"
+            raise ValueError(f"{problem} in {zone}, as the clocks change; add its UTC offset")
+        return first
+
+    def _as_written(self, text: str) -> datetime:
+        order = self._conventions.dates
+        if form := self._conventions.date_format:
+            with suppress(ValueError):
+                return datetime.strptime(text.strip(), form)
+            order = None
+        readings, is_short = spellings.date_readings(text), spellings.has_short_year(text)
+        if form and is_short:
+            raise ValueError(f"is not a date with {self._conventions.spelled('dates', form)}")
+        if not readings and self._conventions.dates is None:
+            example = self._conventions.spelled("dates", "%d%m%y")
+            raise ValueError(f"is not a date; for other forms give a format, as in {example}")
+        if order is None and len(readings) > 1:
+            days = {one: at.date() for one, at in readings.items()}
+            try:
+                order = self._choice(days, self._fitting("dates"), "dates")
+            except TwoMeaningsError as error:
+                if not is_short:
+                    raise
+                raise ValueError(f"{error}; {error.hint}") from None  # It may be no date at all.
+        if is_short:
+            self.short_year = self.short_year or text
+        return self._reading(readings, order, "a date", "dates")
+
+    def _choice(self, readings: Mapping[str, object], fitting: Set[str], option: Option) -> str:
+        left = [one for one in readings if one in fitting]
+        if len({readings[one] for one in left}) == 1:
+            return left[0]
+        raise TwoMeaningsError(
+            f"may be {' or '.join(dict.fromkeys(map(str, readings.values())))}, and the column"
+            f" {'does not show which' if left else 'has both forms'}",
+            f"give {self._conventions.spelled(option, *readings)}",
+        )
+
+    def _reading(self, readings: dict[str, T], convention: str | None, what: str, option: str) -> T:
+        for own, reading in readings.items():
+            if convention is None or own in (ANY, convention):
+                return reading
+        given = f" with {self._conventions.spelled(option, convention)}" if readings else ""
+        raise ValueError(f"is not {what}{given}")
