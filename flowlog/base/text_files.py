@@ -68,12 +68,12 @@ def read_bytes(path: str | os.PathLike[str], *, max_bytes: int = FILE_MAX_BYTES)
         OSError: it cannot be read.
     """
     data = bytearray()
-    with closing(_chunks(path)) as chunks:
+    with closing(read_chunks(path)) as chunks:
         for chunk in chunks:
             data += chunk
             if len(data) > max_bytes:
                 raise FlowlogError(
-                    f"{_name(path)} is larger than the limit of {max_bytes:,} bytes",
+                    f"{shown_path(path)} is larger than the limit of {max_bytes:,} bytes",
                     code="FILE_TOO_LARGE",
                     hint="check that it is the right file",
                 )
@@ -90,14 +90,14 @@ def read_text(
         OSError: it cannot be read.
     """
     whole = read_bytes(path, max_bytes=max_bytes)
-    _, found = _head_and_encoding(iter([whole]), encoding, _name(path))
+    _, found = _head_and_encoding(iter([whole]), encoding, shown_path(path))
     data = bytearray()
     try:
         for chunk in _as_utf8([whole], found):
             data += chunk
     except UnicodeError as error:
         number = sum(1 for _ in _LINE_END.finditer(data)) + 1
-        raise _undecodable(error, f"{_name(path)}, line {number}") from error
+        raise _undecodable(error, f"{shown_path(path)}, line {number}") from error
     data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n").replace(b"\n" + _MARK, b"\n")
     return data.decode().lstrip("\ufeff")
 
@@ -121,27 +121,28 @@ def read_lines(
         FlowlogError: TEXT_ENCODING, LINE_TOO_LONG.
         OSError: the file cannot be read.
     """
-    with closing(_chunks(path)) as chunks:
-        yield from lines_in(
+    with closing(read_chunks(path)) as chunks:
+        for first, lines in line_lists(
             chunks,
-            _name(path),
+            shown_path(path),
             encoding=encoding,
-            keep_blank=keep_blank,
             keep_invalid=keep_invalid,
             max_bytes=max_bytes,
-        )
+        ):
+            for number, line in enumerate(lines, first):
+                if keep_blank or (line and not line.isspace()):
+                    yield number, line
 
 
-def lines_in(
+def line_lists(
     chunks: Iterator[bytes],
     name: str,
     *,
     encoding: str | None = None,
-    keep_blank: bool = False,
     keep_invalid: bool = False,
     max_bytes: int = LINE_MAX_BYTES,
-) -> Iterator[tuple[int, bytes]]:
-    """As `read_lines`, for the bytes of a file that is open. `name` is for errors."""
+) -> Iterator[tuple[int, list[bytes]]]:
+    """As `read_lines`, with the blank lines, but a chunk at a time: the first line's number, and the lines."""
     number = 0
     is_text = encoding != BINARY
     if is_text:
@@ -152,44 +153,74 @@ def lines_in(
         elif _may_be_utf8(head.partition(b"\n")[0]):  # Among other bytes, a CR is data.
             chunks = _with_lf(chunks)
     try:
-        for number, line in enumerate(_split(chunks, max_bytes), start=1):
-            # Files that were joined with `cat` have a mark at the start of any line.
-            text = line.removeprefix(_MARK).rstrip(b"\r") if is_text else line.removesuffix(b"\r")
-            if keep_blank or (text and not text.isspace()):
-                yield number, text
+        for text in _whole_lines(chunks, max_bytes):
+            lines = text.split(b"\n")
+            count = _count_within(lines, max_bytes) if len(text) > max_bytes else len(lines)
+            if not is_text:
+                lines = [line.removesuffix(b"\r") for line in lines]
+            elif b"\r" in text or has_mark(text):
+                lines = [line.removeprefix(_MARK).rstrip(b"\r") for line in lines]
+            yield number + 1, lines[:count]
+            number += count
+            if count < len(lines):
+                raise _LineTooLongError
     except UnicodeError as error:
         raise _undecodable(error, f"{name}, line {number + 1}") from error
     except _LineTooLongError:
         raise _too_long(f"{name}, line {number + 1}", max_bytes) from None
 
 
-def lines_with_ends(
+def line_blocks(
     chunks: Iterator[bytes],
     name: str,
+    block_bytes: int,
     *,
     encoding: str | None = None,
     max_bytes: int = LINE_MAX_BYTES,
-) -> Iterator[str]:
-    """Each line with its LF, CRLF or CR, as the `csv` module wants it. Raises as `read_lines`."""
+) -> Iterator[tuple[bytes, int]]:
+    """Blocks of whole lines in UTF-8, with their LF, CRLF or CR, and the number of lines in each.
+
+    The first block is short, for a reader that wants only the start. Raises as `read_lines`.
+    """
     head, found = _head_and_encoding(chunks, encoding, name)
-    count, begun = 0, b""
+    count, text, end = 0, bytearray(), 0
+    try:
+        for chunk in chain(_as_utf8(chain([head], chunks), found), [None]):
+            start = max(len(text) - 1, 0)
+            text += chunk or b""
+            # An LF may still follow a CR at the very end.
+            end = max(end, text.rfind(b"\n", start) + 1, text.rfind(b"\r", start, -1) + 1)
+            is_last = chunk is None or len(text) - end > max_bytes
+            if text and (is_last or end >= (block_bytes if count else 1)):
+                block = bytes(text if is_last else text[:end])
+                text, end = text[len(block) :], 0
+                lines = block.splitlines(keepends=True) if len(block) > max_bytes else []
+                if (short_count := _count_within(lines, max_bytes)) < len(lines):
+                    raise _too_long(f"{name}, line {count + short_count + 1}", max_bytes)
+                own_count = _line_ends(block) + (not block.endswith((b"\n", b"\r")))
+                count += own_count
+                yield block, own_count
+    except UnicodeError as error:
+        raise _undecodable(error, f"{name}, line {count + _line_ends(text) + 1}") from error
+
+
+def text_chunks(
+    chunks: Iterator[bytes], name: str, *, encoding: str | None = None
+) -> Iterator[str]:
+    """The text in pieces, however long its lines are. Raises TEXT_ENCODING."""
+    head, found = _head_and_encoding(chunks, encoding, name)
+    count = 0
     try:
         for chunk in _as_utf8(chain([head], chunks), found):
-            lines = (begun + chunk).splitlines(keepends=True)
-            begun = lines.pop() if lines and not lines[-1].endswith(b"\n") else b""
-            for line in lines:
-                if len(line) > max_bytes:
-                    raise _LineTooLongError
-                count += 1
-                yield line.removeprefix(_MARK).decode()
-            if len(begun) > max_bytes:
-                raise _LineTooLongError
+            count += chunk.count(b"\n")
+            yield chunk.decode()
     except UnicodeError as error:
         raise _undecodable(error, f"{name}, line {count + 1}") from error
-    except _LineTooLongError:
-        raise _too_long(f"{name}, line {count + 1}", max_bytes) from None
-    if begun:
-        yield begun.removeprefix(_MARK).decode()
+
+
+def has_mark(text: bytes) -> bool:
+    """Whether UTF-8 has a byte order mark. Files that were joined with `cat` have one in any line."""
+    return _MARK[:1] in text and _MARK in text  # The search for one byte is much faster.
 
 
 def check_encoding(name: str) -> str:
@@ -219,7 +250,8 @@ def _too_long(place: str, max_bytes: int) -> FlowlogError:
     )
 
 
-def _name(path: str | os.PathLike[str]) -> str:
+def shown_path(path: str | os.PathLike[str]) -> str:
+    """A path for messages."""
     return "standard input" if os.fspath(path) == "-" else os.fspath(path)
 
 
@@ -230,7 +262,7 @@ def _undecodable(error: UnicodeError, place: str) -> EncodingError:
     return EncodingError(f"{place}: not {name} (byte 0x{error.object[error.start]:02x})")
 
 
-def _chunks(path: str | os.PathLike[str]) -> Generator[bytes, None, None]:
+def read_chunks(path: str | os.PathLike[str]) -> Generator[bytes, None, None]:
     """The bytes as they arrive: `read1` does not wait for a full buffer."""
     is_stdin = os.fspath(path) == "-"
     with nullcontext(sys.stdin.buffer) if is_stdin else user_path(path).open("rb") as stream:
@@ -328,20 +360,27 @@ def _with_lf(chunks: Iterable[bytes]) -> Iterator[bytes]:
         yield rest if cr_ends_lines is False else rest.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
 
 
-def _split(chunks: Iterable[bytes], max_bytes: int) -> Iterator[bytes]:
-    """Split at LF, and keep at most `max_bytes` and one chunk in memory."""
+def _whole_lines(chunks: Iterable[bytes], max_bytes: int) -> Iterator[bytes]:
+    """The lines that each chunk completes, without the last LF. It keeps at most `max_bytes` more."""
     begun = bytearray()
     for chunk in chunks:
-        *lines, rest = chunk.split(b"\n")
-        if lines and begun:
-            lines[0] = b"".join((begun, lines[0]))
+        lines, has_end, rest = chunk.rpartition(b"\n")
+        if has_end:
+            lines = b"".join((begun, lines))
             begun.clear()
-        for line in lines:
-            if len(line) > max_bytes:
-                raise _LineTooLongError
-            yield line
+            yield lines
         begun += rest
         if len(begun) > max_bytes:
             raise _LineTooLongError
     if begun and begun != _MARK:
         yield bytes(begun)
+
+
+def _count_within(lines: list[bytes], max_bytes: int) -> int:
+    """How many lines come before the first that is too long."""
+    return next((at for at, line in enumerate(lines) if len(line) > max_bytes), len(lines))
+
+
+def _line_ends(text: bytes | bytearray) -> int:
+    lone_count = text.count(b"\r") - text.count(b"\r\n") if b"\r" in text else 0
+    return text.count(b"\n") + lone_count

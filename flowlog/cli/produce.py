@@ -1,23 +1,22 @@
-"""`flowlog produce`: lines become records."""
+"""`flowlog produce`: lines and rows become records."""
 
 from __future__ import annotations
 
 import os
 import sys
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from flowlog.base.text_files import (
     BINARY,
     LINE_MAX_BYTES,
     EncodingError,
     check_encoding,
-    read_lines,
-    user_path,
 )
 from flowlog.base.text_values import parse_size
 from flowlog.errors import FlowlogError
@@ -25,7 +24,8 @@ from flowlog.errors import FlowlogError
 from . import options
 from .commands import LocalCommand
 from .exits import ExitCode
-from .produce_csv import SCHEMA_HINT, CsvInput, csv_options, refuse_csv_options
+from .produce_lines import InputLines, RecordList, detected_format
+from .produce_options import ROW_FORMATS, SCHEMA_HINT, check_row_options, row_options
 from .progress import progress
 from .record_formats import encoding_options, record_encoder
 from .text import plural
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from flowlog.client.cluster import Cluster
     from flowlog.client.producing import Delivery, RecordWriter
     from flowlog.client.records import OutgoingRecord
+
+    from .produce_writer import BatchLoader
 
 T = TypeVar("T")
 
@@ -64,10 +66,10 @@ class ProduceCommand(LocalCommand):
 @click.option(
     "--format",
     "form",
-    type=click.Choice(["lines", "jsonl", "csv"]),
+    type=click.Choice(["lines", "jsonl", *ROW_FORMATS]),
     default="lines",
     show_default=True,
-    help="jsonl is what consume -o jsonl writes. csv makes a JSON object of each row.",
+    help="jsonl is what consume -o jsonl writes. csv, parquet and json (an array, or JSON Lines) make a JSON value of each row.",
 )
 @click.option(
     "--tombstone",
@@ -102,7 +104,7 @@ class ProduceCommand(LocalCommand):
     help="With jsonl: the unit of the numbers in timestamp_ms.",
 )
 @click.option("--max-line-size", metavar="SIZE", help="Refuse longer lines (default 32MiB).")
-@csv_options
+@row_options
 @encoding_options
 def command(
     topic: str,
@@ -131,15 +133,24 @@ def command(
     `key_base64`, `headers` and `timestamp_ms`. `topic`, `partition` and `offset`, which consume
     writes, are accepted too. Other fields are refused.
 
-    A CSV file is checked to its end before anything is written. A column is a number, a date or a
-    truth value if all its cells are. Leading zeros and long ids keep it text.
+    Any input may be gzipped. A Parquet FILE, and a .json FILE with an array of objects, need no
+    --format. With csv, json and parquet, the input is checked to its end before anything is written.
+    A CSV column is a number, a date, a time or a truth value if all its cells are. Leading zeros and
+    long ids keep it text, with a warning.
     """
+    from flowlog.client.configs import settings_of
     from flowlog.client.producing import RecordWriter
 
+    from .produce_writer import BatchLoader, batch_limit, can_write_batches, record_limit
     from .record_text import parse_header, unescape
 
     chosen = options.current()
     common = tuple(parse_header(text) for text in headers)
+    is_split = key_separator is not None or tombstone
+    is_default = click.get_current_context().get_parameter_source("form") is ParameterSource.DEFAULT
+    if is_default and not is_split and encoding != BINARY:
+        form = detected_format(file, encoding)
+    check_row_options(formats, form, key)
     convert = _converter(
         form=form, key=key, separator=key_separator, tombstone=tombstone, unit=timestamp_unit
     )
@@ -148,49 +159,68 @@ def command(
         check_encoding(encoding or "")
     elif encoding is None and "\0" in unescape(key_separator or ""):
         encoding = "utf-8"  # These zero bytes are no sign of UTF-16.
-    if form == "jsonl" or key_separator is not None or tombstone:
+    if form == "jsonl" or is_split:
         blank_lines = blank_lines or "skip"
     max_bytes = LINE_MAX_BYTES if max_line_size is None else parse_size(max_line_size)
-    source = _Lines(
+    source = InputLines(
         file,
         encoding=encoding,
         keep_invalid=keep_invalid,
         blank_lines=blank_lines,
         max_bytes=max_bytes,
     )
-    table = None
-    if form == "csv":
-        table = CsvInput(file, formats, encoding=encoding, max_bytes=max_bytes, key=key)
-    else:
-        refuse_csv_options(formats)
     chosen.defaults += _size_properties(max_bytes)
     _save_address_space()
     cluster = chosen.cluster()
-    writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))
-    encode = record_encoder(topic, formats, value_hint=SCHEMA_HINT if table else "")
-    check_age = _age_check(cluster, topic) if form == "jsonl" else None
-    pace = _Pace(rate, writer.wait)
-    if table is not None:
-        records = table.records(repeat=count is not None)
+    partitions = cluster.partitions_of(topic)
+    encode = record_encoder(topic, formats, value_hint=SCHEMA_HINT if form == "csv" else "")
+    # Lines from a pipe may come slowly, and only librdkafka sends while the command waits for them.
+    is_bulk = form in ROW_FORMATS or (
+        form == "lines" and source.is_file and not (is_split or encode)
+    )
+    settings = settings_of(cluster, topic) if is_bulk or form == "jsonl" else {}
+    limit_bytes = batch_limit(cluster, settings) if is_bulk else None
+    fixed_key, total = None if key is None else os.fsencode(key), count
+    if form in ROW_FORMATS:
+        from .produce_rows import CheckedRows, RecordRules, reading_options
+
+        record_bytes = limit_bytes and record_limit(limit_bytes, common)
+        rules = RecordRules(topic=topic, key=fixed_key, encode=encode, limit_bytes=record_bytes)
+        try:
+            rows = CheckedRows(
+                file, form, formats, reading_options(formats, encoding, max_bytes), rules
+            )
+        except FlowlogError as error:
+            error.hint = _hint(error)
+            raise
+        lists, total = rows.records(repeat=count is not None), count or rows.row_count
+        records = _as_they_are(lists)
     else:
         is_single = tombstone and key is not None
-        lines = _one_line() if is_single else source.read(repeat=count is not None)
-        records = ((number, _at_line(convert, line, number)) for number, line in lines)
-    total = count or (table.row_count if table else None)
+        lists = _one_line() if is_single else source.records(fixed_key, repeat=count is not None)
+        check_age = _age_check(cluster, topic, settings) if form == "jsonl" else None
+        records = _converted(lists, convert, encode, check_age)
+    writer: BatchLoader | RecordWriter
+    is_one_by_one = rate or chosen.verbosity or partition not in (None, *partitions)
+    if limit_bytes and not is_one_by_one and can_write_batches(cluster):
+        writer = BatchLoader(cluster, topic, limit_bytes, common, partition)
+    else:
+        writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))
     is_typed = file == "-" and sys.stdin.isatty()
     shown = progress(
         f"writing {topic}", lambda: writer.delivered_count, total, is_wanted=not is_typed
     )
     try:
-        with shown, writer, closing(records):
-            for written_count, (number, plain) in enumerate(records, start=1):
-                record = _at_line(encode, plain, number)
-                if check_age is not None:
-                    check_age(record, number)
-                writer.write(_completed(record, common, partition))
-                if written_count == count:
-                    break
-                pace.keep(written_count)
+        with shown, writer, closing(lists):
+            if isinstance(writer, BatchLoader):
+                writer.load(lists, count)
+            else:
+                pace = _Pace(rate, writer.wait)
+                for written_count, record in enumerate(records, start=1):
+                    writer.write(_completed(record, common, partition))
+                    if written_count == count:
+                        break
+                    pace.keep(written_count)
     except KeyboardInterrupt:
         _report(chosen, topic, writer)
         raise
@@ -199,6 +229,29 @@ def command(
     if source.skipped_count:
         chosen.note(f"skipped {plural(source.skipped_count, 'blank line')}")
     return _report(chosen, topic, writer)
+
+
+def _as_they_are(lists: Iterator[RecordList]) -> Iterator[OutgoingRecord]:
+    from flowlog.client.records import OutgoingRecord
+
+    for _, keys, values in lists:
+        yield from map(OutgoingRecord, keys, values)
+
+
+def _converted(
+    lists: Iterator[RecordList],
+    convert: Callable[[bytes], OutgoingRecord],
+    encode: Callable[[OutgoingRecord], OutgoingRecord] | None,
+    check_age: Callable[[OutgoingRecord, int], None] | None,
+) -> Iterator[OutgoingRecord]:
+    for numbers, _, lines in lists:
+        for number, line in zip(numbers, lines, strict=True):
+            record = _at_line(convert, line, number)
+            if encode is not None:
+                record = _at_line(encode, record, number)
+            if check_age is not None:
+                check_age(record, number)
+            yield record
 
 
 def _size_properties(line_max_bytes: int) -> list[str]:
@@ -223,20 +276,24 @@ def _save_address_space() -> None:
             mallopt(-8, 1)  # M_ARENA_MAX
 
 
-def _stopped(error: FlowlogError, writer: RecordWriter) -> FlowlogError:
-    """The error of a bad line, with what became of the lines before it."""
-    hint = error.hint
+def _hint(error: FlowlogError) -> str:
+    """The hint of a reader's error, with this command's options."""
     if isinstance(error, EncodingError) and isinstance(error.__cause__, UnicodeError):
-        hint = "name the file's encoding, as in --encoding cp1252"
-    elif error.code == "LINE_TOO_LONG":
-        hint += ", or raise --max-line-size"
+        return "name the file's encoding, as in --encoding cp1252"
+    if isinstance(error, EncodingError) and "a Parquet file" in str(error):
+        return "give --format parquet"
+    return error.hint + (", or raise --max-line-size" if error.code == "LINE_TOO_LONG" else "")
+
+
+def _stopped(error: FlowlogError, writer: BatchLoader | RecordWriter) -> FlowlogError:
+    """The error of a bad line, with what became of the lines before it."""
     failed = (
         f", {writer.failed_count:,} failed: {writer.first_error}" if writer.failed_count else ""
     )
     return FlowlogError(
         f"{error}; {plural(writer.delivered_count, 'record')} written before it{failed}",
         code=error.code,
-        hint=hint,
+        hint=_hint(error),
         try_command=error.try_command,
     )
 
@@ -255,9 +312,9 @@ def _converter(
         return lambda line: parse_json_record(line.decode(), timestamp_unit=unit)
     if unit is not None:
         raise click.UsageError("--timestamp-unit needs --format jsonl")
-    if form == "csv" and (separator is not None or tombstone):
+    if form in ROW_FORMATS and (separator is not None or tombstone):
         raise click.UsageError(
-            "-K and --tombstone cannot be used with --format csv; see --key-column"
+            f"-K and --tombstone cannot be used with --format {form}; see --key-column"
         )
     fixed_key = None if key is None else os.fsencode(key)
     if tombstone and separator is not None:
@@ -271,11 +328,10 @@ def _converter(
     return _splitter(os.fsencode(unescape(separator)))
 
 
-def _age_check(cluster: Cluster, topic: str) -> Callable[[OutgoingRecord, int], None] | None:
+def _age_check(
+    cluster: Cluster, topic: str, settings: Mapping[str, str]
+) -> Callable[[OutgoingRecord, int], None] | None:
     """A function that raises for a record that retention would delete; None if there is no limit."""
-    from flowlog.client.configs import settings_of
-
-    settings = settings_of(cluster, topic)
     kept_ms = int(settings.get("retention.ms", -1))
     keeps_times = settings.get("message.timestamp.type") == "CreateTime"
     if kept_ms < 0 or not keeps_times or "delete" not in settings.get("cleanup.policy", ""):
@@ -336,75 +392,8 @@ def _completed(
     return replace(record, headers=(*record.headers, *headers), partition=partition)
 
 
-def _one_line() -> Generator[tuple[int, bytes], None, None]:
-    yield 1, b""
-
-
-class _Lines:
-    """The numbered lines that become records."""
-
-    def __init__(
-        self,
-        file: str,
-        *,
-        encoding: str | None,
-        keep_invalid: bool,
-        blank_lines: str | None,
-        max_bytes: int,
-    ) -> None:
-        self._file = file
-        self._encoding = encoding
-        self._keep_invalid = keep_invalid
-        self._may_warn = keep_invalid
-        self._blank_lines = blank_lines or ("keep" if encoding == BINARY else None)
-        self._max_bytes = max_bytes
-        self.skipped_count = 0
-
-    def read(self, *, repeat: bool) -> Generator[tuple[int, bytes], None, None]:
-        """With `repeat`, a regular file is read again and again."""
-        while True:
-            number = 0
-            for number, line in self._once():
-                yield number, line
-            if not (repeat and number and self._file != "-" and user_path(self._file).is_file()):
-                return
-
-    def _once(self) -> Generator[tuple[int, bytes], None, None]:
-        """By default, blank lines are dropped at the end of the text and before a JSON object."""
-        held: list[tuple[int, bytes]] = []
-        has_text = False
-        for number, line in read_lines(
-            self._file,
-            encoding=self._encoding,
-            keep_blank=True,
-            keep_invalid=self._keep_invalid,
-            max_bytes=self._max_bytes,
-        ):
-            if self._may_warn and not line.isascii():
-                self._warn_unless_utf8(number, line)
-            if (line and not line.isspace()) or self._blank_lines == "keep":
-                if held and not line.lstrip().startswith(b"{"):
-                    self.skipped_count -= len(held)
-                    yield from held
-                held, has_text = [], True
-                yield number, line
-            else:
-                self.skipped_count += 1
-                if self._blank_lines is None:
-                    held.append((number, line))
-        if not has_text:  # As from `echo`: the empty record is meant.
-            self.skipped_count -= len(held)
-            yield from held
-
-    def _warn_unless_utf8(self, number: int, line: bytes) -> None:
-        try:
-            line.decode()
-        except UnicodeDecodeError:
-            self._may_warn = False
-            options.current().note(
-                f"warning: line {number} is not UTF-8; such lines keep their bytes. To convert text,"
-                " name its encoding, as in --encoding cp1252; --encoding binary silences this"
-            )
+def _one_line() -> Generator[RecordList, None, None]:
+    yield RecordList([1], [None], [b""])
 
 
 class _Pace:

@@ -101,15 +101,17 @@ class RecordDecoder:
 
 def record_encoder(
     topic: str, given: dict[str, Any], *, value_hint: str = ""
-) -> Callable[[OutgoingRecord], OutgoingRecord]:
+) -> Callable[[OutgoingRecord], OutgoingRecord] | None:
     """A function that encodes the JSON in a record's key and value, as `encoding_options` say.
+
+    None if both stay as they are.
 
     Raises:
         FlowlogError: the options do not fit, or the registry is away or refuses.
     """
     key, value = (_part_encoder(topic, part, given) for part in _PARTS)
     if key is None and value is None:
-        return lambda record: record
+        return None
     return lambda record: replace(
         record,
         key=_encoded("key", record.key, key),

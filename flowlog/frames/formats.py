@@ -18,6 +18,7 @@ import msgspec
 from flowlog.errors import FlowlogError
 from flowlog.registry.display import UNKNOWN_IDS_MAX, Decoder
 from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
+from flowlog.schema.annotations import describe
 
 Format = Literal["auto", "json", "registry", "msgpack", "debezium", "text", "bytes"]
 """A topic in "json" or "registry" may have records of both."""
@@ -161,16 +162,15 @@ class Formats:
 def _debezium_converter() -> Callable[[Any, Any], dict[str, Any]]:
     from flowlog.streams.serdes.formats.debezium_columns import Columns
 
-    convert = Columns().convert
+    convert, type_of = Columns().convert, cache(describe)
 
     def cell(name: str, value: Any, schema: Any) -> Any:
         meaning = schema.get("name", "").rpartition(".")[2]
         if isinstance(value, Decimal) and not schema:
             return _number(str(value))
         is_bytes = schema.get("type") == "bytes" and not meaning
-        return convert(
-            name, value, bytes if is_bytes else _DEBEZIUM_TIMES.get(meaning, Any), schema
-        )
+        kind: Any = bytes if is_bytes else _DEBEZIUM_TIMES.get(meaning, Any)
+        return convert(name, value, type_of(kind), schema)
 
     return lambda row, schemas: {n: cell(n, one, schemas.get(n, {})) for n, one in row.items()}
 

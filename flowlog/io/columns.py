@@ -8,58 +8,65 @@ column `value`. A window adds `window_start` and `window_end`.
 from __future__ import annotations
 
 import enum
-import types
 import typing
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, date, datetime, time, timedelta
-from decimal import Decimal
-from operator import attrgetter
-from typing import Any, Final, Literal, NamedTuple
-from uuid import UUID
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.schema.annotations import describe, is_message
+from flowlog.schema.class_fields import is_generic
+from flowlog.schema.model import DataField, DataType, Kind, enum_value
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkRow, SinkRun
 from flowlog.streams.records import Windowed
-from flowlog.streams.serdes.fields import fields_of, members_of
-from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.serdes.typed_json import type_name
-
-Kind = Literal[
-    "int", "float", "text", "bool", "bytes", "decimal", "date", "time", "datetime", "uuid", "json"
-]
-"""A datetime is in UTC, and one without a zone is local time. JSON is text. An enum is its value."""
+from flowlog.streams.serdes.typed_json import json_serde, type_name
 
 KeyNames = str | Sequence[str] | None
 """A sink's `key=`: the names of the key's columns. `()` leaves out the key of a stream."""
 
-_KINDS: Final[dict[type, Kind]] = {
-    bool: "bool",
-    int: "int",
-    float: "float",
-    str: "text",
-    bytes: "bytes",
-    Decimal: "decimal",
-    datetime: "datetime",
-    date: "date",
-    time: "time",
-    UUID: "uuid",
-}
-"""Subclasses come before their bases."""
-_ABSENT: Final = (types.NoneType, msgspec.UnsetType)
+_INSTANT: Final = DataType("datetime", has_zone=True)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """`is_key`: it is part of what identifies a table's row. All columns of a stream are nullable."""
+    """A column of a sink. All columns of a stream are nullable.
+
+    is_key: it is part of what identifies a table's row.
+    is_json_text: `Layout.tuple_of` has written its values as JSON already.
+    was_json: the release 02b56778 did not know its type, and wrote its values as JSON.
+    """
 
     name: str
-    kind: Kind
+    type: DataType
     is_nullable: bool
     is_key: bool = False
+    is_json_text: bool = False
+    was_json: bool = False
+
+    @property
+    def kind(self) -> Kind:
+        return self.type.column_kind
+
+    def legacy(self) -> Column:
+        """The column as 02b56778 made it. A target that has such a column stays writable."""
+        annotation = self.type.annotation if self.kind == "json" else None
+        kind = "json" if self.was_json else self.kind
+        return replace(self, type=DataType(kind, annotation=annotation))
+
+    def json_writer(self) -> Callable[[Any], str]:
+        """Raises ConnectorError if its values cannot be written as JSON."""
+        if self.is_json_text:
+            return str
+        try:
+            encode = json_serde((self.kind == "json" and self.type.annotation) or Any).encode
+        except ConfigError as error:
+            raise ConnectorError(f"{self.name} cannot be a column: {error}") from None
+        return lambda value: encode(value).decode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +84,7 @@ class Layout:
 
 
 class _Cell(NamedTuple):
-    """A column, the expression that reads it from `k`, `v` or `row`, and what converts that."""
+    """A column, the expression that reads it from `k`, `key`, `v` or `row`, and what converts that."""
 
     column: Column
     code: str
@@ -99,47 +106,49 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
     key_type, is_windowed = run.key_type, typing.get_origin(run.key_type) is Windowed
     if is_windowed:
         (key_type,) = typing.get_args(key_type)
-    keys = _key_cells(key_type, "k.key" if is_windowed else "k", key)
+    of_key, of_value = describe(key_type), describe(run.value_type)
+    keys = _key_cells(of_key, "key", key)
     if run.is_table and not keys:
         raise ConnectorError("the rows of a table need their key", hint="leave out key=()")
-    values = _field_cells(run.value_type, "v") or [_cell("value", run.value_type, "v")]
-    may_share = key is not None or bool(fields_of(key_type))
+    values = _field_cells(of_value, "v") or [_cell(DataField("value", of_value), "v")]
+    may_share = key is not None or bool(of_key.fields)
     by_name = {one.column.name: one for one in keys} if may_share else {}
     shared = [(by_name[one.column.name], one) for one in values if one.column.name in by_name]
     values = [one for one in values if one.column.name not in by_name]
     _check_shared(shared)
-    keys = [one._replace(column=replace(one.column, is_key=True)) for one in keys]
+    keys = list(map(_as_key, keys))
+    shared = [(_as_key(first), _as_key(second)) for first, second in shared]
     if is_windowed:
-        end = Column("window_end", "datetime", not run.has_sessions, run.has_sessions)
-        keys.append(_Cell(Column("window_start", "datetime", False, True), "k.start", _time_of))
+        end = Column("window_end", _INSTANT, not run.has_sessions, run.has_sessions)
+        keys.append(_Cell(Column("window_start", _INSTANT, False, True), "k.start", _time_of))
         keys.append(_Cell(end, "k.end", _time_of))
     times = []
     if timestamp is not None:
-        times = [_Cell(Column(timestamp, "datetime", False), "row[2]", _time_of)]
+        times = [_Cell(Column(timestamp, _INSTANT, False), "row[2]", _time_of)]
     columns = [one.column for one in (*keys, *values, *times)]
     _check_names(columns)
     if not run.is_table:
         columns = [replace(one, is_nullable=True) for one in columns]
-    tuple_of = _compile(keys, values, times, shared, needs_key=run.is_table)
+    inputs = {
+        "key": ("k and k.key" if is_windowed else "k", _unpacker(of_key)),
+        "v": ("row[1]", _unpacker(of_value)),
+    }
+    tuple_of = _compile(inputs, keys, values, times, shared, needs_key=run.is_table)
     return Layout(tuple(columns), sum(one.is_key for one in columns), tuple_of)
 
 
-def column_of(name: str, declared: Any) -> Column:
-    """The column for a field of this type."""
-    return _cell(name, declared, "").column
-
-
-def _key_cells(key_type: Any, code: str, names: KeyNames) -> list[_Cell]:
-    cells, parts = _field_cells(key_type, code), typing.get_args(key_type)
-    if typing.get_origin(key_type) is tuple and parts and Ellipsis not in parts:
-        cells = [_cell(f"key_{at}", part, f"{code}[{at}]") for at, part in enumerate(parts)]
-    cells = cells or [_cell("key", key_type, code)]
+def _key_cells(key_type: DataType, code: str, names: KeyNames) -> list[_Cell]:
+    cells = _field_cells(key_type, code)
+    if key_type.kind == "tuple" and typing.get_origin(key_type.annotation) is tuple:
+        parts = enumerate(key_type.items)
+        cells = [_cell(DataField(f"key_{at}", part), f"{code}[{at}]") for at, part in parts]
+    cells = cells or [_cell(DataField("key", key_type), code)]
     if names is None:
         return cells
     names = [names] if isinstance(names, str) else names
     if names and len(names) != len(cells):
         raise ConnectorError(
-            f"key= names {len(names)} columns, but the key, {type_name(key_type)}, has {len(cells)}"
+            f"key= names {len(names)} columns, but the key, {type_name(key_type.annotation)}, has {len(cells)}"
         )
     return [
         one._replace(column=replace(one.column, name=name))
@@ -147,54 +156,47 @@ def _key_cells(key_type: Any, code: str, names: KeyNames) -> list[_Cell]:
     ]
 
 
-def _field_cells(record_type: Any, code: str) -> list[_Cell]:
-    is_dict = hasattr(typing.get_origin(record_type) or record_type, "__required_keys__")
+def _field_cells(record: DataType, code: str) -> list[_Cell]:
+    """A class behind a `NewType` or `Annotated` is one column, as in existing targets."""
+    annotation = typing.get_origin(record.annotation) or record.annotation
+    if annotation is not record.cls and not is_message(annotation):
+        return []
+    is_dict = issubclass(record.cls or dict, dict)
     return [
-        _cell(name, one, f"{code}.get({name!r})" if is_dict else f"{code}.{name}")
-        for name, one in fields_of(record_type).items()
+        _cell(one, f"{code}.get({one.name!r})" if is_dict else f"{code}.{one.name}")
+        for one in record.fields
     ]
 
 
-def _cell(name: str, declared: Any, code: str) -> _Cell:
-    members = members_of(declared)
-    present = [one for one in members if one not in _ABSENT]
-    if msgspec.UnsetType in members:
+def _cell(field: DataField, code: str) -> _Cell:
+    if field.may_be_unset:
         code = f"(None if {code} is UNSET else {code})"
-    is_nullable = len(present) < len(members) or Any in present
-    kind, convert = _kind_of(present[0]) if len(present) == 1 else (None, None)
-    if kind is None:
-        return _Cell(Column(name, "json", is_nullable), code, _json_writer(name, declared))
-    return _Cell(Column(name, kind, is_nullable), code, convert)
+    column = Column(field.name, field.type, field.is_nullable, was_json=_was_json(field))
+    has_enum = any(isinstance(one.cls, enum.EnumType) for one in field.type.walk())
+    return _Cell(column, code, enum_value if has_enum and column.kind != "json" else None)
 
 
-def _kind_of(declared: Any) -> tuple[Kind | None, Callable[[Any], Any] | None]:
-    if not isinstance(declared, type):
-        return None, None
-    if issubclass(declared, enum.Enum):
-        held = {type(member.value) for member in declared}
-        return _KINDS[held.pop()] if held in ({str}, {int}) else None, attrgetter("value")
-    kind = next((kind for base, kind in _KINDS.items() if issubclass(declared, base)), None)
-    if declared.__module__ == "pydantic.types" and declared.__name__.endswith(("Datetime", "Date")):
-        kind = "date" if declared.__name__.endswith("Date") else "datetime"
-    return kind, _in_utc if kind == "datetime" else None
+def _was_json(field: DataField) -> bool:
+    hint, described = field.hint, field.type
+    is_hidden = is_generic(hint) or typing.get_origin(hint) is Final or described.cls is bytearray
+    return is_hidden or described.kind in ("duration", "union")
 
 
-def _json_writer(name: str, declared: Any) -> Callable[[Any], str]:
-    try:
-        encode = serde_for(declared).encode
-    except ConfigError as error:
-        raise ConnectorError(f"{name} cannot be a column: {error}") from None
-    return lambda value: encode(value).decode()
+def _as_key(cell: _Cell) -> _Cell:
+    """A part of a key that is a list or a class is JSON text, which every target can compare."""
+    column = replace(cell.column, is_key=True)
+    if column.kind != "json":
+        return cell._replace(column=column)
+    write = column.json_writer()
+    return _Cell(replace(column, type=DataType("json"), is_json_text=True), cell.code, write)
 
 
-def _in_utc(value: datetime) -> datetime:
-    """A time without a zone is the worker's local time, as for `ts=`."""
-    try:
-        return value.astimezone(UTC)
-    except (
-        ValueError
-    ):  # Python finds no local offset on the first and the last day of its calendar.
-        return value.replace(tzinfo=value.replace(year=2001).astimezone().tzinfo).astimezone(UTC)
+def _unpacker(described: DataType) -> Callable[[Any], Any] | None:
+    if not is_message(described.annotation):
+        return None
+    from flowlog.schema.protobuf import message_to_plain
+
+    return partial(message_to_plain, described)
 
 
 def _time_of(timestamp_ms: int) -> datetime:
@@ -224,6 +226,7 @@ def _check_names(columns: Sequence[Column]) -> None:
 
 
 def _compile(
+    inputs: Mapping[str, tuple[str, Callable[[Any], Any] | None]],
     keys: Sequence[_Cell],
     values: Sequence[_Cell],
     times: Sequence[_Cell],
@@ -231,14 +234,17 @@ def _compile(
     *,
     needs_key: bool,
 ) -> Callable[[SinkRow], tuple[Any, ...]]:
-    """One function without loops, as it runs for each record."""
+    """One function without loops, as it runs for each record. `inputs` are its variables."""
     names: dict[str, Any] = {"BadRowError": BadRowError, "UNSET": msgspec.UNSET}
 
+    def converted(code: str, convert: Callable[[Any], Any] | None) -> str:
+        if convert is None:
+            return code
+        names[function := f"convert_{len(names)}"] = convert
+        return f"(None if (x := {code}) is None else {function}(x))"
+
     def read(cell: _Cell) -> str:
-        if cell.convert is None:
-            return cell.code
-        names[function := f"convert_{len(names)}"] = cell.convert
-        return f"(None if (x := {cell.code}) is None else {function}(x))"
+        return converted(cell.code, cell.convert)
 
     def result(has_key: bool, has_value: bool) -> str:
         in_value = {of_key.code: read(of_value) for of_key, of_value in shared if has_value}
@@ -246,7 +252,7 @@ def _compile(
         parts += [read(one) if has_value else "None" for one in values]
         return f"return ({', '.join([*parts, *map(read, times)])},)"
 
-    lines = ["k, v = row[0], row[1]"]
+    lines = ["k = row[0]", *(f"{name} = {converted(*one)}" for name, one in inputs.items())]
     if needs_key:
         lines += ["if k is None: raise BadRowError('a row of a table needs a key')"]
     else:
@@ -257,7 +263,9 @@ def _compile(
         problem = f"{of_key.column.name} differs between the key and the value"
         lines += [f"if {read(of_key)} != {read(of_value)}: raise BadRowError({problem!r})"]
     source = ["def tuple_of(row):", " try:", *(f"  {one}" for one in [*lines, result(True, True)])]
-    source += [" except OverflowError as error: raise BadRowError(str(error)) from None"]
+    source += [
+        " except (OverflowError, ValueError) as error: raise BadRowError(str(error)) from None"
+    ]
     exec(compile("\n".join(source), "<flowlog columns>", "exec"), names)
     tuple_of: Callable[[SinkRow], tuple[Any, ...]] = names["tuple_of"]
     return tuple_of

@@ -6,21 +6,24 @@ import csv
 import re
 import unicodedata
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
-from zoneinfo import ZoneInfo
 
-from flowlog.base.text_files import LINE_MAX_BYTES, check_encoding, lines_with_ends
+from flowlog.base.text_files import LINE_MAX_BYTES, check_encoding, has_mark, line_blocks
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.schema.spellings import date_readings, number_readings
+from flowlog.schema.text_reading import Conventions
 
-from .csv_cells import DAY_FIRST, MONTH_FIRST, date_readings, number_readings
+from .text_columns import TextColumn
 
+BLOCK_BYTES: Final = 2**20
 _SEPARATORS: Final = ",;\t|"
 _SAMPLE_LINES: Final = 200
 _SAMPLE_CHARACTERS: Final = 2**20
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
+_YEAR: Final = re.compile(r"(1[6-9]|2[01])\d\d")
 _TOTAL: Final = re.compile(r"(grand )?(totals?|sum|summe|gesamt):?", re.IGNORECASE)
 
 
@@ -32,41 +35,29 @@ class CsvError(FlowlogError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CsvOptions:
+class CsvOptions(Conventions):
     """What the user says of a file. None is found out from the file.
 
-    tz: the time zone of times without one. If None, they stay without.
-    as_flags: errors spell an option as on the command line.
+    header: False if the file has none, or else the names of the columns of such a file. With None, a
+        first row that looks like data is data; with True, it is an error.
     """
 
     separator: str | None = None
     encoding: str | None = None
-    decimal: str | None = None
-    dates: str | None = None
-    tz: ZoneInfo | None = None
+    header: bool | tuple[str, ...] | None = True
     header_line: int | None = None
     max_line_bytes: int = LINE_MAX_BYTES
-    as_flags: bool = False
 
     def __post_init__(self) -> None:
         if self.encoding is not None:
             check_encoding(self.encoding)
         if self.separator is not None and (len(self.separator) != 1 or self.separator in '"\r\n'):
             raise ConfigError(f"{self.separator!r} is not a separator", hint="give one character")
-        if self.decimal not in (None, ".", ","):
-            raise ConfigError(f"{self.decimal!r} is not a decimal mark", hint='give "." or ","')
-        if self.dates not in (None, DAY_FIRST, MONTH_FIRST) and "%" not in (self.dates or ""):
-            raise ConfigError(
-                f"{self.dates!r} does not say how dates are written",
-                hint=f"give {DAY_FIRST}, {MONTH_FIRST}, or a format such as %d/%m/%y",
-            )
+        Conventions.__post_init__(self)
+        if self.header_line is not None and self.header not in (True, None):
+            raise ConfigError("a file without a header has no header line")
         if self.header_line is not None and self.header_line < 1:
             raise ConfigError("the header's line is counted from 1")
-
-    def spelled(self, name: str, *values: object) -> str:
-        """An option with each of the values, as the user would write it."""
-        start = f"--{name.replace('_', '-')} " if self.as_flags else f"{name}="
-        return " or ".join(f"{start}{value!r}" for value in values)
 
 
 class CsvRow(NamedTuple):
@@ -76,6 +67,23 @@ class CsvRow(NamedTuple):
     cells: list[str]
     text: str
     problem: str = ""
+
+
+class CsvBlock(NamedTuple):
+    """Consecutive rows, as columns.
+
+    lines: where each row begins. raws: each row as in the file, without its line end.
+    problems: see `CsvRow.problem`, by the row's index. The cells of such a row are empty.
+    """
+
+    lines: Sequence[int]
+    columns: Sequence[TextColumn]
+    raws: Callable[[], list[bytes]]
+    problems: Mapping[int, str]
+
+    def line_of(self, at: int, cell: str) -> int:
+        """The first line that has the cell in the column at this place."""
+        return self.lines[self.columns[at].texts().index(cell)]
 
 
 def places_of(name: str, names: Sequence[str]) -> list[int]:
@@ -90,10 +98,10 @@ def _folded(name: str) -> str:
 
 
 class CsvTable:
-    """Reads the start of a file to find its header. `rows` can be called again, also while it runs.
+    """Reads the start of a file to find its header. `blocks` can be called again, also while it runs.
 
     Raises:
-        FlowlogError: INVALID_CSV, TEXT_ENCODING, LINE_TOO_LONG; also from `rows`.
+        FlowlogError: INVALID_CSV, TEXT_ENCODING, LINE_TOO_LONG; also from `blocks`.
     """
 
     def __init__(
@@ -101,7 +109,7 @@ class CsvTable:
         read: Callable[[], Iterator[bytes]],
         name: str,
         options: CsvOptions,
-        expected: Collection[str] = (),
+        expected: Sequence[str] = (),
     ) -> None:
         """`read` gives the bytes from the start. The header is the row with most `expected` names."""
         self.name = name
@@ -114,6 +122,7 @@ class CsvTable:
         separators = options.separator or (stated[1] if stated else _SEPARATORS)
         self._skips_spaces = False
         parsed = {one: list(_parse(sample, one, False))[bool(stated) :] for one in separators}
+        self.lacks_header = options.header not in (True, None)
         self.separator, header = self._find_header(parsed, set(map(_folded, expected)))
         self.header_line = header.line
         self.title_lines = [row.line for row in parsed[self.separator] if row.line < header.line]
@@ -124,28 +133,78 @@ class CsvTable:
         self._header = header.cells
         self.names = [cell.strip() for cell in header.cells]
         """Empty for a file without text. A column without a name has ""."""
+        if self.lacks_header and header.line:
+            width = _usual_width(parsed[self.separator])[0]
+            given = options.header if isinstance(options.header, tuple) else ()
+            self.names = list(given) or [f"column_{at + 1}" for at in range(width)]
+            self._header, self.header_line = self.names, header.line - 1
 
-    def rows(self) -> Iterator[CsvRow]:
-        """The rows below the header, without empty ones. A good one has a cell for each name."""
-        width, last = len(self.names), None
-        for row in _parse(self._lines(), self.separator, self._skips_spaces):
-            # Files that were joined with `cat` repeat their header.
-            if row.line <= self.header_line or (row.cells == self._header and width > 1):
+    def blocks(self) -> Iterator[CsvBlock]:
+        """The rows below the header, without empty ones. A block has a column for each name."""
+        texts, line, rows = self._texts(), 1, list[CsvRow]()
+        for text, line_count in texts:
+            if not rows and (block := self._ordinary_block(text, line, line_count)):
+                yield block
+                line += line_count
                 continue
-            if last is not None:
-                yield last
-            last = row if len(row.cells) == width or row.problem else self._fitted(row)
-        if last is not None:
-            is_total = _is_total(last.cells)
-            yield last._replace(problem="the last row looks like totals") if is_total else last
+            parser, size = _RowParser(self.separator, self._skips_spaces, line), 0
+            for row in parser.rows(_lines_of(text), (_lines_of(one) for one, _ in texts)):
+                # Files that were joined with `cat` repeat their header.
+                if row.line <= self.header_line or (row.cells == self._header and row.cells[1:]):
+                    continue
+                if rows and size > 2 * BLOCK_BYTES:
+                    yield self._block_of(rows)
+                    rows, size = [], 0
+                fits = len(row.cells) == len(self.names) or row.problem
+                rows.append(row if fits else self._fitted(row))
+                size += len(row.text)
+            line = parser.line
+            # A row like totals waits until it is known whether it is the last.
+            ready_count = len(rows) - bool(rows and _is_total(rows[-1].cells))
+            if ready_count:
+                yield self._block_of(rows[:ready_count])
+            rows = rows[ready_count:]
+        if rows:
+            yield self._block_of([rows[0]._replace(problem="the last row looks like totals")])
 
-    def _lines(self) -> Iterator[str]:
+    def _ordinary_block(self, text: bytes, line: int, line_count: int) -> CsvBlock | None:
+        """The block as Arrow splits it, if that is installed and gives the same rows."""
+        if line <= max(self.header_line, 1) or len(text) < BLOCK_BYTES or has_mark(text):
+            return None
+        if self._skips_spaces or not self.separator.isascii() or not self.names:
+            return None
+        try:
+            from .text_columns_arrow import split_block
+        except ImportError:
+            return None
+        last_start = max(text.rfind(b"\n", 0, -2), text.rfind(b"\r", 0, -2)) + 1
+        last_rows = _parse(_lines_of(text[last_start:]), self.separator, False)
+        if any(_is_total(row.cells) for row in last_rows):
+            return None
+        if (columns := split_block(text, self.separator, self._header)) is None:
+            return None
+        return CsvBlock(range(line, line + line_count), columns, text.splitlines, {})
+
+    def _block_of(self, rows: list[CsvRow]) -> CsvBlock:
+        empty = [""] * len(self.names)
+        columns = zip(*(empty if row.problem else row.cells for row in rows), strict=True)
+        return CsvBlock(
+            [row.line for row in rows],
+            list(map(TextColumn, columns)),
+            lambda: [row.text.rstrip("\r\n").encode() for row in rows],
+            {at: row.problem for at, row in enumerate(rows) if row.problem},
+        )
+
+    def _texts(self) -> Iterator[tuple[bytes, int]]:
         encoding, max_bytes = self.options.encoding, self.options.max_line_bytes
-        return lines_with_ends(self._read(), self.name, encoding=encoding, max_bytes=max_bytes)
+        return line_blocks(
+            self._read(), self.name, BLOCK_BYTES, encoding=encoding, max_bytes=max_bytes
+        )
 
     def _sample(self) -> list[str]:
         lines, size = [], 0
-        for line in islice(self._lines(), _SAMPLE_LINES + (self.options.header_line or 0)):
+        every_line = (line for text, _ in self._texts() for line in _lines_of(text))
+        for line in islice(every_line, _SAMPLE_LINES + (self.options.header_line or 0)):
             lines.append(line)
             if (size := size + len(line)) > _SAMPLE_CHARACTERS:
                 break
@@ -161,6 +220,9 @@ class CsvTable:
     def _find_header(self, parsed: dict[str, list[CsvRow]], names: set[str]) -> tuple[str, CsvRow]:
         if not any(parsed.values()):
             return ",", CsvRow(0, [], "")
+        if self.lacks_header:
+            separator = self._likely_separator(parsed)
+            return separator, parsed[separator][0]
         if line := self.options.header_line:
             parsed = {
                 one: [row for row in rows if row.line >= line] for one, rows in parsed.items()
@@ -220,42 +282,81 @@ class CsvTable:
             if count * 2 > full:
                 raise self._unclear_header(row, "may be the header, but does not name all columns")
         if value := next(filter(_is_value, row.cells), None):
+            if self.options.header is None and row is rows[0] and _begins_with_data(rows):
+                self.lacks_header = True
+                return row
             raise self._unclear_header(row, f"should name the columns, but has {value!r}")
         return row
 
     def _unclear_header(self, row: CsvRow, problem: str) -> CsvError:
+        none = "--no-header" if self.options.as_flags else "header=False"
         return CsvError(
             f"{self.name}, line {row.line} {problem}",
-            hint=f"add a header, or give its line, as in {self.options.spelled('header_line', row.line)}",
+            hint=f"give the header's line, as in {self.options.spelled('header_line', row.line)},"
+            f" or {none} if there is no header",
         )
 
 
-def _parse(lines: Iterable[str], separator: str, skips_spaces: bool) -> Iterator[CsvRow]:
-    """The rows that are not empty. A stray quote spoils only its line: the next ones are read again."""
-    source = iter(lines)
-    taken: list[str] = []
-    again: deque[str] = deque()
+def _lines_of(text: bytes) -> list[str]:
+    return [line.decode().removeprefix("\ufeff") for line in text.splitlines(keepends=True)]
 
-    def feed() -> Iterator[str]:
-        while (text := again.popleft() if again else next(source, None)) is not None:
-            taken.append(text)
-            yield text
 
-    line = 1
-    while True:
-        reader = csv.reader(feed(), delimiter=separator, skipinitialspace=skips_spaces, strict=True)
-        try:
-            for cells in reader:
-                if "".join(cells).strip():
-                    yield CsvRow(line, cells, "".join(taken))
-                line += len(taken)
+def _parse(lines: list[str], separator: str, skips_spaces: bool) -> Iterator[CsvRow]:
+    return _RowParser(separator, skips_spaces).rows(lines, iter(()))
+
+
+@dataclass(slots=True)
+class _RowParser:
+    """`line` is the number of the next line."""
+
+    separator: str
+    skips_spaces: bool
+    line: int = 1
+
+    def rows(self, lines: list[str], more: Iterator[list[str]]) -> Iterator[CsvRow]:
+        """The rows that are not empty. `more` is read only while a row is unfinished.
+
+        A stray quote spoils only its line: the next ones are read again.
+        """
+        waiting, taken = deque(lines), list[str]()
+
+        def feed() -> Iterator[str]:
+            while True:
+                if taken and not waiting:
+                    waiting.extend(next(more, ()))
+                if not waiting:
+                    return
+                taken.append(text := waiting.popleft())
+                yield text
+
+        while waiting:
+            try:
+                for cells in csv.reader(
+                    feed(),
+                    delimiter=self.separator,
+                    skipinitialspace=self.skips_spaces,
+                    strict=True,
+                ):
+                    if "".join(cells).strip():
+                        yield CsvRow(self.line, cells, "".join(taken))
+                    self.line += len(taken)
+                    taken.clear()
+            except csv.Error as error:
+                yield CsvRow(self.line, [], taken[0], f"the quotes do not match ({error})")
+                waiting.extendleft(reversed(taken[1:]))
+                self.line += 1
                 taken.clear()
-            return
-        except csv.Error as error:
-            yield CsvRow(line, [], taken[0], f"the quotes do not match ({error})")
-            again.extendleft(reversed(taken[1:]))
-            line += 1
-            taken.clear()
+
+
+def _begins_with_data(rows: list[CsvRow]) -> bool:
+    """Whether the first row has numbers and dates where the second has. A header may name years."""
+    shapes = [
+        [(bool(number_readings(cell)), bool(date_readings(cell))) for cell in row.cells]
+        for row in rows[:2]
+    ]
+    values = [cell.strip() for cell in rows[0].cells if _is_value(cell)]
+    is_numbering = values[1:] and values == list(map(str, range(len(values))))  # as pandas writes
+    return shapes[0] == shapes[-1] and not is_numbering and not all(map(_YEAR.fullmatch, values))
 
 
 def _usual_width(rows: list[CsvRow]) -> tuple[int, int]:

@@ -1,33 +1,32 @@
-"""The rows of a CSV, JSON Lines or Parquet file, each as JSON for the source's value type."""
+"""Reads a CSV, JSON or Parquet file for the value type of `fl.io.files`: which column is which field."""
 
 from __future__ import annotations
 
-import dataclasses
-import gzip
-import io
 import os
-import shutil
-import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
-from decimal import Decimal
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Any, BinaryIO, Final, Literal, NamedTuple
+from typing import Any, BinaryIO, Final, Literal
 
 import msgspec
 import msgspec.inspect
 
 from flowlog.base.extras import require
-from flowlog.base.text_files import lines_in
+from flowlog.errors import ConfigError
+from flowlog.schema.annotations import describe
+from flowlog.schema.model import DataField, DataType, refined
 from flowlog.streams.connectors.protocols import ConnectorError
-from flowlog.streams.serdes.numbers import encode_json
-from flowlog.streams.serdes.typed_json import field_types
+from flowlog.streams.serdes.typed_json import type_name
 
-from .columns import Column, column_of
-from .csv_columns import OMIT, CsvColumn, row_encoder, untyped_columns
+from .csv_inference import CsvKinds
+from .csv_rows import CsvConverter, declared_column, named_columns
 from .csv_table import CsvOptions, CsvTable, places_of
+from .file_rows import RowBlock, RowErrors, content_blocks, in_stored_form
+from .files_pattern import log
+from .json_rows import array_rows, holds_array, line_rows, members_of
 
-Format = Literal["csv", "jsonl", "parquet"]
+Format = Literal["csv", "jsonl", "json", "parquet"]
+"""A file in the format "json" holds one array, or JSON Lines."""
 
 SUFFIXES: Final[dict[str, Format]] = {
     ".csv": "csv",
@@ -37,24 +36,14 @@ SUFFIXES: Final[dict[str, Format]] = {
     ".json": "jsonl",
     ".parquet": "parquet",
 }
-GZIP_MAGIC: Final = b"\x1f\x8b"
-_BLOCK_BYTES: Final = 2**16
-_PARQUET_BATCH_ROWS: Final = 1024
-
-FileRow = tuple[int, bytes, Callable[[], bytes] | None]
-"""Its line or number; its bytes; and what gives its JSON or raises ValueError, unless they are JSON."""
+_UNTYPED: Final = describe(Any)
+_TEXT_IN_JSON: Final = ("decimal", "bytes", "duration")
+"""As text, these do not compare as their values do."""
 
 
 def format_of(path: str) -> Format | None:
     """The format that a file's name gives."""
     return SUFFIXES.get(os.path.splitext(path.lower().removesuffix(".gz"))[1])
-
-
-class _Field(NamedTuple):
-    column: Column
-    header: str
-    has_default: bool
-    is_typed: bool
 
 
 class RowReader:
@@ -63,181 +52,136 @@ class RowReader:
     def __init__(
         self, value_type: Any, headers: Mapping[str, str | None], options: CsvOptions
     ) -> None:
-        """`headers`: the columns of the fields that have another name; None for no column."""
-        self._options = options
-        defaults = _fields_with_defaults(value_type)
-        self._fields = [
-            _Field(
-                column_of(name, str | None if declared is Any else declared),
-                header,
-                name in defaults,
-                declared is not Any,
-            )
-            for name, declared in field_types(value_type).items()
-            if (header := headers.get(name, name)) is not None
-        ]
+        """`headers`: the columns of the fields that have another name; None for no column.
 
-    def rows(self, file: BinaryIO, path: str, form: Format) -> Iterator[FileRow]:
+        Raises:
+            ConfigError: `headers` names no field.
+        """
+        self._type = describe(value_type)
+        self._fields: list[tuple[DataField, list[str]]] = []
+        """Each with the names that its column may have."""
+        unknown = set(headers)
+        for field in self._type.fields if self._type.form != "root" else ():
+            names = [*field.read_names, field.name]
+            given = [headers[name] for name in names if name in headers]
+            unknown -= set(names)
+            if None not in given:
+                self._fields.append((field, [one for one in given if one is not None] or names))
+        if unknown:
+            raise ConfigError(f"columns=: {type_name(value_type)} has no field {min(unknown)!r}")
+        self._expected = tuple(names[0] for _, names in self._fields)
+        is_in_order = options.header is False and self._fields
+        self._options = replace(options, header=self._expected) if is_in_order else options
+        self._warned: set[str] = set()
+
+    def rows(self, file: BinaryIO, path: str, form: Format) -> Iterator[RowBlock]:
         """All rows from the start.
 
         Raises:
-            EOFError: a gzip or Parquet file lacks its end.
-            FlowlogError: it cannot be read as a whole.
+            EOFError: a gzip file, a Parquet file or a JSON array lacks its end.
+            FlowlogError: the file cannot be read as a whole.
         """
-        if form == "parquet":
-            return self._parquet_rows(file, path)
-        if form == "csv":
-            return self._csv_rows(file, path)
-        encoding = self._options.encoding
-        lines = lines_in(
-            content_blocks(file), path, encoding=encoding, keep_invalid=encoding is None
-        )
-        return ((number, line, None) for number, line in lines)
+        if form in ("json", "jsonl"):
+            yield from self._json_rows(file, path, form)
+            return
+        for block in (
+            self._csv_rows(file, path) if form == "csv" else self._parquet_rows(file, path)
+        ):
+            is_array = self._type.form == "array"
+            yield block._replace(to_json=partial(self._as_arrays, block)) if is_array else block
 
-    def _csv_rows(self, file: BinaryIO, path: str) -> Iterator[FileRow]:
-        expected = [field.header for field in self._fields]
-        table = CsvTable(partial(content_blocks, file), path, self._options, expected)
+    def parquet_type(self, file: BinaryIO, path: str) -> DataType:
+        """The value type, with what the file declares beyond it. Raises as `rows`."""
+        require("pyarrow", extra="parquet", needed_by=f"reading {path}")
+        from .parquet_rows import parquet_type
+
+        stored = parquet_type(file, path)
+        if self._fields:
+            places = self._places([one.name for one in stored.fields], path)
+            fields = (replace(field, type=stored.fields[at].type) for at, field in places)
+            stored = replace(stored, fields=tuple(fields))
+        return refined(self._type, stored)
+
+    def _json_rows(self, file: BinaryIO, path: str, form: Format) -> Iterator[RowBlock]:
+        """Unless the format says so, an array holds the rows only if a row cannot be an array."""
+        encoding, max_bytes = self._options.encoding, self._options.max_line_bytes
+        members = self._type.items if self._type.kind == "union" else [self._type]
+        takes_objects = all(
+            one.kind in ("record", "map") and one.form == "object" for one in members
+        )
+        is_named_so = takes_objects and path.lower().removesuffix(".gz").endswith(".json")
+        if (form == "json" or is_named_so) and holds_array(
+            file, encoding, of_objects=form != "json"
+        ):
+            return array_rows(file, path, encoding, max_bytes)
+        return line_rows(file, path, encoding, max_bytes, keep_invalid=encoding is None)
+
+    def _csv_rows(self, file: BinaryIO, path: str) -> Iterator[RowBlock]:
+        table = CsvTable(partial(content_blocks, file), path, self._options, self._expected)
         if not table.names:
             return
-        columns = [
-            CsvColumn(at, field.column.name, field.column.kind, _if_empty(field))
-            for at, field in self._places(table.names, path)
-        ]
-        encode = row_encoder(table, columns if self._fields else untyped_columns(table, {}))
-        for row in table.rows():
-            yield row.line, row.text.rstrip("\r\n").encode(), partial(encode, row)
+        columns = [declared_column(*one) for one in self._places(table.names, path)]
+        converter = CsvConverter(table, columns if self._fields else named_columns(table, {}))
+        for number, block in enumerate(table.blocks()):
+            if not number and not self._fields:
+                (found := CsvKinds(table, {})).add(block)
+                typed = [table.names[at] for at, kind in found.kinds().items() if kind != "text"]
+                self._warn_of_text(path, typed)
+            yield converter.rows(block)
+        for warning in converter.warnings():
+            log.warning("%s: %s", path, warning)
 
-    def _parquet_rows(self, file: BinaryIO, path: str) -> Iterator[FileRow]:
-        arrow = require("pyarrow", extra="parquet", needed_by=f"reading {path}")
-        with ExitStack() as stack:
-            if os.pread(file.fileno(), 2, 0) == GZIP_MAGIC:  # Parquet is read from its end.
-                packed, file = file, stack.enter_context(tempfile.TemporaryFile())
-                shutil.copyfileobj(_content(packed), file)
-                file.flush()
-            try:
-                table = _parquet_file(file, path)
-                places = self._places(names := table.schema_arrow.names, path)
-                columns = [(names[at], field) for at, field in places]
-                batches = table.iter_batches(_PARQUET_BATCH_ROWS, use_threads=False)
-                rows = (row for batch in batches for row in _python_rows(arrow, batch))
-                for number, row in enumerate(rows, start=1):
-                    to_json = partial(_parquet_json, row, columns) if self._fields else None
-                    yield number, encode_json(row), to_json
-            except (arrow.ArrowException, OSError) as error:
-                if getattr(error, "errno", None):  # The disk's errors are retried.
-                    raise
-                raise ConnectorError(f"{path} is damaged: {error}", hint="replace it") from None
+    def _parquet_rows(self, file: BinaryIO, path: str) -> Iterator[RowBlock]:
+        fields = self.parquet_type(file, path).fields
+        from .parquet_rows import parquet_rows
 
-    def _places(self, names: Sequence[str], path: str) -> list[tuple[int, _Field]]:
+        if self._fields:
+            return parquet_rows(file, path, partial(self._places, path=path))
+        self._warn_of_text(path, [one.name for one in fields if one.type.kind in _TEXT_IN_JSON])
+        return parquet_rows(
+            file, path, lambda names: [(at, DataField(n, _UNTYPED)) for at, n in enumerate(names)]
+        )
+
+    def _warn_of_text(self, path: str, names: list[str]) -> None:
+        if new := [name for name in names if name not in self._warned]:
+            self._warned.update(new)
+            log.warning(
+                "%s: steps get %s as text, because a dict declares no types; to compare or add"
+                " such values, give value= a class with these fields",
+                path,
+                ", ".join(map(repr, new)),
+            )
+
+    def _as_arrays(self, block: RowBlock) -> tuple[list[bytes], RowErrors]:
+        values, errors = block.to_json()
+        for at, value in enumerate(values):
+            if at not in errors:
+                values[at] = msgspec.json.encode(in_stored_form(self._type, members_of(value)))
+        return values, errors
+
+    def _places(self, names: Sequence[str], path: str) -> list[tuple[int, DataField]]:
         """Each field's column. A field with a default may lack one, unless it may have been renamed."""
         places, missing = [], []
-        for field in self._fields:
-            found = places_of(field.header, names)
+        for field, headers in self._fields:
+            found = next(filter(None, (places_of(one, names) for one in headers)), [])
             if len(found) > 1:
-                raise ConnectorError(f"{path} has {len(found)} columns for {field.header!r}")
+                raise ConnectorError(f"{path} has {len(found)} columns for {headers[0]!r}")
             places += [(at, field) for at in found]
-            missing += [] if found else [field]
+            missing += [] if found else [(field, headers[0])]
         used = {at for at, _ in places}
         unused = [name for at, name in enumerate(names) if name and at not in used]
-        for field in missing:
-            if unused or not field.has_default:
-                name = field.column.name
+        for field, header in missing:
+            if unused or field.is_required:
+                name = field.stored_name
                 other = (
-                    f", or columns={{{name!r}: None}} for its default" if field.has_default else ""
+                    f", or columns={{{name!r}: None}} for its default"
+                    if not field.is_required
+                    else ""
                 )
+                if not places and self._options.header is True and format_of(path) != "parquet":
+                    other += "; if the file has no header, give header=False"
                 raise ConnectorError(
-                    f"{path} has no column {field.header!r}; it has {', '.join(map(repr, names))}",
+                    f"{path} has no column {header!r}; it has {', '.join(map(repr, names))}",
                     hint=f"if it has another name, give columns={{{name!r}: 'that name'}}{other}",
                 )
         return places
-
-
-def _if_empty(field: _Field) -> Any:
-    if field.column.is_nullable:
-        return None
-    if field.has_default:
-        return OMIT
-    return "" if field.column.kind == "text" else None
-
-
-def _fields_with_defaults(value_type: Any) -> set[str]:
-    """By their names in JSON."""
-    if hasattr(value_type, "model_fields"):
-        fields = value_type.model_fields.items()
-        return {one.serialization_alias or name for name, one in fields if not one.is_required()}
-    if dataclasses.is_dataclass(value_type):  # Its fields may be pydantic models.
-        absent = dataclasses.MISSING
-        return {
-            one.name
-            for one in dataclasses.fields(value_type)
-            if one.default is not absent or one.default_factory is not absent
-        }
-    described = getattr(msgspec.inspect.type_info(value_type), "fields", ())
-    return {one.encode_name for one in described if not one.required}
-
-
-class _OwnPosition(io.RawIOBase):
-    """Reads an open file from its start, whatever other readers of it do."""
-
-    def __init__(self, file: BinaryIO) -> None:
-        self._file = file
-        self._position = 0
-
-    def read(self, size: int = -1, /) -> bytes:
-        data = os.pread(self._file.fileno(), size if size >= 0 else _BLOCK_BYTES, self._position)
-        self._position += len(data)
-        return data
-
-
-def _content(file: BinaryIO) -> gzip.GzipFile | _OwnPosition:
-    is_packed = os.pread(file.fileno(), 2, 0) == GZIP_MAGIC
-    return gzip.GzipFile(fileobj=_OwnPosition(file), mode="rb") if is_packed else _OwnPosition(file)
-
-
-def content_blocks(file: BinaryIO) -> Iterator[bytes]:
-    """The bytes from the start, unpacked if they are gzip."""
-    return iter(partial(_content(file).read, _BLOCK_BYTES), b"")
-
-
-def _parquet_file(file: BinaryIO, path: str) -> Any:
-    parquet = require("pyarrow.parquet", extra="parquet", needed_by=f"reading {path}")
-    size = os.fstat(file.fileno()).st_size
-    if not b"PAR1".startswith(os.pread(file.fileno(), 4, 0)):
-        raise ConnectorError(f"{path} is not a Parquet file", hint="remove or replace it")
-    if size < 8 or os.pread(file.fileno(), 4, size - 4) != b"PAR1":
-        raise EOFError
-    # In nanoseconds, a time of 96 bits overflows after the year 2262 without an error.
-    return parquet.ParquetFile(
-        file, buffer_size=_BLOCK_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
-    )
-
-
-def _python_rows(arrow: Any, batch: Any) -> Iterator[dict[str, Any]]:
-    """Python's times end at microseconds."""
-    columns = []
-    for column in batch.columns:
-        if arrow.types.is_timestamp(column.type):
-            column = column.cast(arrow.timestamp("us", column.type.tz), safe=False)
-        elif column.type == arrow.duration("ns"):
-            column = column.cast(arrow.duration("us"), safe=False)
-        is_map = arrow.types.is_map(column.type)
-        values = column.to_pylist()
-        columns.append([one if one is None else dict(one) for one in values] if is_map else values)
-    names = batch.schema.names
-    return (dict(zip(names, values, strict=True)) for values in zip(*columns, strict=True))
-
-
-def _parquet_json(row: dict[str, Any], columns: Sequence[tuple[str, _Field]]) -> bytes:
-    fields = {}
-    for name, field in columns:
-        value, kind = row[name], field.column.kind
-        if value is None and field.has_default and not field.column.is_nullable:
-            continue
-        if type(value) is Decimal and kind in ("int", "float"):
-            value = msgspec.Raw(format(value, "f"))
-        elif type(value) is bytes and kind == "text" and field.is_typed:
-            value = value.decode()  # JSON would have it in base 64.
-        elif kind == "json" and type(value) is str and value.startswith(("{", "[")):
-            value = msgspec.json.decode(value, type=msgspec.Raw)  # as a sink writes a list or class
-        fields[field.column.name] = value
-    return encode_json(fields)

@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
+from functools import cache
 from typing import Any, BinaryIO, Final, NamedTuple
 
 import msgspec
@@ -24,7 +24,8 @@ from flowlog.base.text_files import EncodingError
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
 
-from .files_formats import GZIP_MAGIC, FileRow, Format, format_of
+from .file_rows import GZIP_MAGIC, RowBlock
+from .files_formats import Format, format_of
 from .files_pattern import FilePattern, log, path_text
 
 CHUNK_ROWS: Final = 2_000
@@ -45,7 +46,7 @@ class Reading:
 
     pattern: FilePattern
     format: Format | None
-    rows: Callable[[BinaryIO, str, Format], Iterator[FileRow]]
+    rows: Callable[[BinaryIO, str, Format], Iterator[RowBlock]]
     record_of: Callable[[bytes], Any]
     settle_s: float
     reads_again: bool
@@ -223,19 +224,35 @@ class _OpenFile:
         self._reading = reading
         self._file = file
         self._form = form
+        self._size_bytes = 0
+        """Of the rows in the current chunk."""
         self._rewind()
 
     def _rewind(self) -> None:
-        self._rows = self._reading.rows(self._file, self.name, self._form)
+        self._blocks = self._reading.rows(self._file, self.name, self._form)
+        self._raws: list[bytes] = []
+        self._at = 0
+        """The index of the next row in the current block, whose rows are `_raws`."""
         self._count, self._good_count, self._digest = 0, 0, hashlib.sha256()
+
+    def _advance(self, most: int) -> range:
+        """Take rows of one block, and return their indexes. There are none at the end of the file."""
+        while self._at == len(self._raws):
+            if (block := next(self._blocks, None)) is None:
+                return range(0)
+            self._numbers, self._to_json = block.numbers, cache(block.to_json)
+            self._raws, self._at = block.raws(), 0
+        taken = range(self._at, min(self._at + most, len(self._raws)))
+        text = b"\n".join([*self._raws[taken.start : taken.stop], b""])
+        self._digest.update(text)
+        self._at, self._count = taken.stop, self._count + len(taken)
+        self._size_bytes += len(text)
+        return taken
 
     def skip(self, position: Position) -> Generator[Chunk[Any, Any], None, bool]:
         """Go to the position if the file begins with its rows; else stay at the start."""
-        for _, raw, _ in islice(self._rows, position.rows):
-            self._digest.update(raw + b"\n")
-            self._count += 1
-            if self._count % CHUNK_ROWS == 0:
-                yield Chunk()
+        while self._count < position.rows and self._advance(position.rows - self._count):
+            yield Chunk()
         _check_unchanged(self._file, self.stamp)
         if self._digest.hexdigest() != position.digest:
             self._rewind()
@@ -244,21 +261,13 @@ class _OpenFile:
 
     def take(self) -> tuple[list[Any], list[BadRow], Position]:
         """The next records and bad rows, and the position after them."""
-        records, bad_rows, size, is_done = [], [], 0, True
-        record_of, update = self._reading.record_of, self._digest.update
-        for number, raw, to_json in self._rows:
-            try:
-                records.append(record_of(raw if to_json is None else to_json()))
-            except FlowlogError:
-                raise
-            except Exception as error:  # A class's own checks, and `key`, may raise anything.
-                bad_rows.append(BadRow(error.with_traceback(None), f"{self.name}:{number}", raw))
-            update(raw + b"\n")
-            self._count += 1
-            size += len(raw)
-            if self._count % CHUNK_ROWS == 0 or (size > CHUNK_BYTES and self._count >= MISFIT_ROWS):
-                is_done = False
+        records: list[Any] = []
+        bad_rows: list[BadRow] = []
+        end, self._size_bytes, is_done = self._count + CHUNK_ROWS, 0, False
+        while self._count < end and (self._size_bytes <= CHUNK_BYTES or self._count < MISFIT_ROWS):
+            if is_done := not (taken := self._advance(end - self._count)):
                 break
+            self._convert(taken, records, bad_rows)
         _check_unchanged(self._file, self.stamp)
         self._good_count += len(records)
         if not self._good_count and len(bad_rows) >= MISFIT_ROWS:
@@ -271,6 +280,19 @@ class _OpenFile:
             bad_rows,
             Position(self.stamp, self._count, self._digest.hexdigest(), is_done),
         )
+
+    def _convert(self, taken: range, records: list[Any], bad_rows: list[BadRow]) -> None:
+        record_of, (values, errors) = self._reading.record_of, self._to_json()
+        for at in taken:
+            try:
+                if at in errors:
+                    raise errors[at]
+                records.append(record_of(values[at]))
+            except FlowlogError:
+                raise
+            except Exception as error:  # A class's own checks, and `key`, may raise anything.
+                place = f"{self.name}:{self._numbers[at]}"
+                bad_rows.append(BadRow(error.with_traceback(None), place, self._raws[at]))
 
 
 def _check_unchanged(file: BinaryIO, stamp: Stamp) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import typing
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from operator import attrgetter
@@ -13,16 +13,17 @@ from typing import Any, Literal, TypedDict, TypeVar, Unpack, overload
 from flowlog.base.extras import require
 from flowlog.base.text_values import parse_duration
 from flowlog.errors import ConfigError
+from flowlog.schema.annotations import describe, field_annotations
+from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
 from flowlog.streams.records import Rec
-from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.serdes.typed_json import field_types, is_dict, json_serde, type_name
+from flowlog.streams.serdes.typed_json import is_dict, json_serde, type_name
 from flowlog.streams.windows.calendar import time_zone
 
 from .csv_table import CsvOptions
 from .decimals import finite_decoder
-from .files_formats import SUFFIXES, Format, RowReader, format_of
+from .files_formats import Format, RowReader, format_of
 from .files_pattern import FilePattern
 from .files_reading import FolderReader, Reading
 
@@ -43,6 +44,7 @@ class FileOptions(TypedDict, total=False):
     dates: str | None
     tz: str | None
     header_line: int | None
+    header: bool | Sequence[str]
 
 
 @overload
@@ -76,7 +78,7 @@ def files(
     key: str | Callable[[Any], Any] | None = None,
     **options: Unpack[FileOptions],
 ) -> Source[Any, Any]:
-    """A source of the rows of CSV, JSON Lines and Parquet files, also gzipped. Each is read exactly once.
+    """A source of the rows of CSV, JSON and Parquet files, also gzipped. Each is read exactly once.
 
     It keeps looking for new files. The one worker that reads it must see them.
 
@@ -89,6 +91,8 @@ def files(
             `on_change="read_again"` reads a rewritten file from its start, instead of stopping.
             `encoding`, and for CSV `separator`, `decimal`, `dates` and `header_line`, say what a file
             does not show. `tz`, such as "Europe/Berlin", is the zone of CSV times without one.
+            For CSV without a header, `header=False` takes the fields in their order, and a list
+            names the columns.
 
     Raises:
         ConfigError: the arguments do not fit each other.
@@ -107,15 +111,16 @@ class _FileSource:
         decode = finite_decoder(json_serde(value_type))
         key_type, key_of = _key_reader(key, value_type)
         form, on_change = options.get("format"), options.get("on_change", "stop")
-        if form not in (None, *SUFFIXES.values()):
-            raise ConfigError(f"{form!r} is not a format", hint="give csv, jsonl or parquet")
+        if form not in (None, *typing.get_args(Format)):
+            raise ConfigError(f"{form!r} is not a format", hint="give csv, jsonl, json or parquet")
         if on_change not in ("stop", "read_again"):
             raise ConfigError(f"on_change is {on_change!r}", hint='give "stop" or "read_again"')
         if (form or format_of(pattern.text)) == "parquet":
             require("pyarrow", extra="parquet", needed_by="fl.io.files")
-        columns = options.get("columns", {})
-        if unknown := columns.keys() - field_types(value_type).keys():
-            raise ConfigError(f"columns=: {type_name(value_type)} has no field {min(unknown)!r}")
+        if isinstance(header := options.get("header", True), str) or not isinstance(
+            header, bool | Sequence
+        ):
+            raise ConfigError(f"header is {header!r}", hint='give False, or names: ["id", "price"]')
         csv = CsvOptions(
             separator=options.get("separator"),
             encoding=options.get("encoding"),
@@ -123,7 +128,10 @@ class _FileSource:
             dates=options.get("dates"),
             tz=None if (tz := options.get("tz")) is None else time_zone(tz),
             header_line=options.get("header_line"),
+            header=header if isinstance(header, bool) else tuple(header),
         )
+        self._value_type = value_type
+        self._rows = RowReader(value_type, options.get("columns", {}), csv)
 
         def keyed(data: bytes) -> Rec[Any, Any]:
             row = decode(data)
@@ -135,7 +143,7 @@ class _FileSource:
         self._reading = Reading(
             pattern=pattern,
             format=form,
-            rows=RowReader(value_type, columns, csv).rows,
+            rows=self._rows.rows,
             record_of=decode if key is None else keyed,
             settle_s=_seconds(options.get("settle", "2s")),
             reads_again=on_change == "read_again",
@@ -143,6 +151,16 @@ class _FileSource:
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
         return FolderReader(self._reading, run).chunks()
+
+    def data_type(self) -> DataType:
+        """See `DescribedSource`. Only Parquet declares types, and only files that agree on them count."""
+        found = set()
+        for path in self._reading.pattern.find():
+            if (self._reading.format or format_of(path)) != "parquet":
+                return describe(self._value_type)
+            with suppress(FileNotFoundError, EOFError), open(path, "rb") as file:
+                found.add(self._rows.parquet_type(file, path))
+        return found.pop() if len(found) == 1 else describe(self._value_type)
 
 
 def _seconds(duration: str | timedelta) -> float:
@@ -157,7 +175,7 @@ def _key_reader(key: Any, value_type: Any) -> tuple[Any, Callable[[Any], Any]]:
         with suppress(NameError, TypeError):
             return typing.get_type_hints(key).get("return"), key
         return None, key
-    fields = fields_of(value_type)
+    fields = field_annotations(value_type)
     if key in fields:
         return fields[key], (lambda row: row.get(key)) if is_dict(value_type) else attrgetter(key)
     if fields or not is_dict(value_type):

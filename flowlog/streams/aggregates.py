@@ -13,13 +13,14 @@ A value that is None does not count, except in `fl.count()`.
 
 from __future__ import annotations
 
+import builtins
 import keyword
 import re
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from decimal import Context, Decimal
 from functools import partial
 from math import ceil, log
 from operator import attrgetter, itemgetter
@@ -29,6 +30,9 @@ from typing import Any, Final, Generic, NoReturn, TypeVar, overload
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.schema.annotations import describe, field_annotations
+from flowlog.schema.class_fields import is_generic
+from flowlog.schema.model import DECIMAL_PRECISION, DECIMAL_SCALE, DataType
 from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.functions import signature_of
@@ -59,6 +63,7 @@ class Column:
     of: Of | None = None
     level: float = 0.0
     size: int = 0
+    scale: int | None = None
 
 
 def count(of: Of | None = None) -> Column:
@@ -71,9 +76,18 @@ def sum(of: Of) -> Column:
     return Column("sum", of)
 
 
-def mean(of: Of) -> Column:
-    """The arithmetic mean; None if there are no values, as for min, max, first, last, quantile."""
-    return Column("mean", of)
+def mean(of: Of, *, scale: int | None = None) -> Column:
+    """The arithmetic mean; None if there are no values, as for min, max, first, last, quantile.
+
+    The mean of decimals is rounded, half to even, to `scale` digits after the point. The default is 18,
+    which fits the decimal columns of frames and sinks, or as many as the values have if that is more.
+
+    Raises:
+        ConfigError: the scale is not a whole number from 0 to 38.
+    """
+    if scale is not None and (type(scale) is not int or not 0 <= scale <= DECIMAL_PRECISION):
+        raise ConfigError(f"scale={scale!r} is not from 0 to 38", hint='fl.mean("price", scale=2)')
+    return Column("mean", of, scale=scale)
 
 
 def min(of: Of) -> Column:
@@ -244,6 +258,7 @@ class _Part:
     is_exact: bool = True
 
 
+_WIDE: Final = Context(prec=100)
 _TEXT: Final = (str, bytes)
 _TIMES: Final = (date, datetime, timedelta)
 _NUMBERS: Final = ("sum", "mean", "quantile")
@@ -330,11 +345,16 @@ class _Generator:
         if column.of is None or column.kind in ("count", "distinct", "count_distinct"):
             return int
         kind = self._reads[column.of][1]
-        if column.kind == "quantile" or (column.kind == "mean" and kind in (Any, bool, int)):
+        base = describe(kind).column_kind
+        if column.kind == "quantile" or (column.kind == "mean" and base != "decimal"):
             return float | None
+        if column.kind == "mean":
+            return typing.Annotated[Decimal | None, DataType("decimal", True, scale=column.scale)]
         if column.kind in ("top", "collect") or kind is Any:
             return self._type_of(column)
-        return (int if kind is bool else kind) if column.kind == "sum" else kind | None
+        if column.kind == "sum":  # It may exceed the digits and limits that its values declare.
+            return {"bool": int, "int": int, "decimal": Decimal}.get(base, kind)
+        return kind | None
 
     def _type_of(self, column: Column) -> Any:
         """The column's result type; Any if JSON preserves the type."""
@@ -372,6 +392,13 @@ class _Generator:
                 return "s." + self._part(f"sum {known}", x, _sum(kind))
             case "mean":
                 mean = self._part(f"mean {known}", x, _mean(kind))
+                if describe(kind).column_kind == "decimal":
+                    self._constants["decimal_mean"] = _decimal_mean
+                    return f"decimal_mean(*s.{mean}, {column.scale}) if s.{mean}[0] else None"
+                if column.scale is not None:
+                    raise ConfigError(
+                        f"{name}: scale= is for decimals, and {known} is {type_name(kind)}"
+                    )
                 return f"s.{mean}[1] / s.{mean}[0] if s.{mean}[0] else None"
             case "quantile":
                 bins = self._part(f"bins {known}", x, _BINS)
@@ -437,6 +464,8 @@ class _Generator:
         kind = annotations_of(reader).get("return", UNSET)
         if kind is UNSET:
             kind = key_type_of(reader, self._value_type)
+        if isinstance(of, str) and (kind is UNSET or is_generic(kind)):
+            kind = field_annotations(self._value_type).get(of, kind)
         if kind is UNSET:
             if isinstance(of, str) and not by_key:
                 raise ConfigError(f"{column}: {type_name(self._value_type)} has no field {of!r}")
@@ -578,6 +607,19 @@ def _mean(kind: Any) -> _Part:
         undo_store="s.{p} = {p}",
         is_exact=total.is_exact,
     )
+
+
+def _decimal_mean(count: int, total: Decimal | int, scale: int | None) -> Decimal:
+    """A mean with fewer digits than its scale is not padded."""
+    total = Decimal(total)
+    if not total.is_finite():
+        return total
+    if scale is None:
+        scale = builtins.max(DECIMAL_SCALE, -int(total.normalize(_WIDE).as_tuple().exponent))
+    quotient = _WIDE.divide(total, count)
+    if int(quotient.as_tuple().exponent) >= -scale:
+        return quotient
+    return _WIDE.quantize(quotient, Decimal(1).scaleb(-scale))
 
 
 def _one(which: str, kind: Any) -> _Part:

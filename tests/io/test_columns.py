@@ -1,9 +1,8 @@
 """Columns from types, and tuples from rows."""
 
 import enum
-import time
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict
 from uuid import UUID
@@ -13,8 +12,10 @@ import pydantic
 import pytest
 
 import flowlog as fl
+from flowlog.io.arrow import schema_of, table_of
 from flowlog.io.columns import layout_of
 from flowlog.streams.records import timestamp_ms_of
+from tests.schema.cases import in_tokyo
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -90,8 +91,8 @@ def test_a_class_gives_a_column_for_each_field(value):
         (bool, True, "bool", True),
         (bytes, b"\0", "bytes", b"\0"),
         (date, NOON.date(), "date", NOON.date()),
-        (datetime, NOON.astimezone().replace(tzinfo=None), "datetime", NOON),
-        (pydantic.AwareDatetime, NOON.astimezone(timezone(timedelta(hours=2))), "datetime", NOON),
+        (datetime, NOON, "datetime", NOON),
+        (pydantic.AwareDatetime, NOON, "datetime", NOON),
         (UUID, UUID(int=1), "uuid", UUID(int=1)),
         (Colour, Colour.RED, "text", "red"),
         (Literal["a", "b"], "a", "text", "a"),
@@ -104,7 +105,8 @@ def test_a_class_gives_a_column_for_each_field(value):
 def test_any_other_value_is_one_column(declared, value, kind, stored):
     made = layout(int, declared)
     assert described(made) == ["key int", f"value {kind}"]
-    assert repr(made.tuple_of(row(1, value))) == repr((1, stored))
+    _, cell = made.tuple_of(row(1, value))
+    assert repr(made.columns[1].json_writer()(cell) if "json" in kind else cell) == repr(stored)
 
 
 @pytest.mark.parametrize("has_sessions", [False, True])
@@ -159,21 +161,17 @@ def test_the_results_of_an_aggregation_have_typed_columns():
     assert described(made)[1:] == ["n int", "total decimal", "mean float?", "heaviest float?"]
 
 
-@pytest.fixture
-def _in_tokyo():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("TZ", "JST-9")
-        time.tzset()
-        yield
-    time.tzset()
+@in_tokyo()
+def test_a_time_without_a_zone_keeps_its_clock_reading_except_in_an_older_target():
+    columns = layout(int, datetime).columns
 
-
-@pytest.mark.usefixtures("_in_tokyo")
-def test_a_time_without_a_zone_is_the_instant_that_ts_reads():
-    def stored(value):
-        return layout(int, datetime).tuple_of(row(1, value))[1]
+    def stored(value, is_legacy=True):
+        return table_of(columns, schema_of(columns, {}), [(1, value)], is_legacy=is_legacy)[1][
+            0
+        ].as_py()
 
     local = datetime(2026, 1, 1, 21)
+    assert stored(local, is_legacy=False) == local.replace(tzinfo=UTC)
     assert stored(local) == NOON
     assert timestamp_ms_of(local) == timestamp_ms_of(NOON)
     assert stored(datetime(9999, 12, 31, 21)) == datetime(9999, 12, 31, 12, tzinfo=UTC)

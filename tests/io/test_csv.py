@@ -249,4 +249,23 @@ def test_any_text_that_the_csv_module_writes_is_read_back(texts, separator, size
     data = out.getvalue().encode()
     blocks = [data[at : at + size] for at in range(0, len(data), size)]
     table = CsvTable(lambda: iter(blocks), "t", CsvOptions(), ["n", "x"])
-    assert [row.cells for row in table.rows()] == rows
+    columns = ([one.texts() for one in block.columns] for block in table.blocks())
+    assert [list(row) for some in columns for row in zip(*some, strict=True)] == rows
+
+
+def test_a_file_without_a_header_has_the_fields_in_order_or_the_given_names(read):
+    body = PLAIN.partition("\n")[2]
+    with pytest.raises(fl.io.ConnectorError, match="no column") as raised:
+        read(body)
+    assert "header=False" in raised.value.hint
+    assert read(body, header=False).values == SALES
+    assert read("x;4\n", Note, header=["", "id"]).values == [Note(4)]
+    assert read("x,4\n", dict, header=False).values == [{"column_1": "x", "column_2": "4"}]
+
+
+def test_what_is_assumed_or_stays_text_is_logged(read, cells, caplog):
+    assert cells(date, "9/30/16", "1/2/99") == [date(2016, 9, 30), date(1999, 1, 2)]
+    assert "'9/30/16' in column 'x' has no century" in caplog.text
+    assert "dates='day-first' or dates='year-first'" in cells(date, "25/03/26")[0]
+    read(PLAIN, dict)
+    assert "steps get 'price', 'day' as text" in caplog.text

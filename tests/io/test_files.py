@@ -1,7 +1,9 @@
 """The files source: each row once, whatever happens to its files."""
 
 import gzip
+import importlib
 import io
+import json
 import os
 import tracemalloc
 from dataclasses import dataclass
@@ -10,11 +12,14 @@ from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any, TypedDict
 
+import msgspec
 import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io import files_reading
+from flowlog.io import csv_table, files_reading
+from flowlog.schema.annotations import describe
+from flowlog.schema.stand_ins import annotation_of
 from tests.io.driving import Driver
 
 
@@ -36,6 +41,8 @@ def content(name, numbers):
         return gzip.compress(content(name.removesuffix(".gz"), numbers))
     if name.endswith(".parquet"):
         return parquet_of(Number=list(numbers))
+    if name.endswith(".json"):
+        return json.dumps([{"number": one} for one in numbers], indent=1).encode()
     if name.endswith(".csv"):
         return "".join(f"{one}\n" for one in ["number", *numbers]).encode()
     return "".join(f'{{"number": {one}}}\n' for one in numbers).encode()
@@ -62,7 +69,9 @@ def folder(tmp_path, monkeypatch):
     folder.stop()
 
 
-@pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet", "csv.gz", "jsonl.gz", "parquet.gz"])
+@pytest.mark.parametrize(
+    "suffix", ["csv", "jsonl", "json", "parquet", "csv.gz", "jsonl.gz", "parquet.gz"]
+)
 def test_each_row_is_read_once_with_a_restart_after_every_chunk(folder, suffix):
     folder.write(f"b.{suffix}", range(30))
     folder.write("b.csv.part", b"number\n99\n")
@@ -99,7 +108,7 @@ def test_a_file_is_read_when_it_has_settled_and_later_if_its_last_line_is_open(t
         assert folder.numbers() == expected
 
 
-@pytest.mark.parametrize("name", ["a.csv.gz", "a.parquet"])
+@pytest.mark.parametrize("name", ["a.csv.gz", "a.json", "a.parquet"])
 def test_a_file_without_its_end_is_reported_and_read_when_it_is_whole(folder, name, caplog):
     folder.write(name, content(name, range(30))[:-6])
     assert folder.numbers() == []
@@ -221,6 +230,31 @@ def test_parquet_columns_become_the_fields_types(tmp_path):
     assert values == [Sale(1.1, Decimal("1.10"), datetime(1970, 1, 1, 0, 0, 1), ["a"])]
 
 
+def test_a_value_of_parquet_that_python_lacks_is_one_bad_row(tmp_path):
+    import pyarrow
+
+    days = pyarrow.array([0, 2**31 - 1, 1], pyarrow.date32())
+    (tmp_path / "a.parquet").write_bytes(parquet_of(number=[1, 2, 3], day=days))
+    driver = Driver(fl.io.files(tmp_path, value=dict, settle="0s"))
+    assert [row["number"] for row in driver.poll()] == [1, 3]
+    [bad] = driver.bad_rows
+    assert (bad.place, str(bad.error)[:12]) == (f"{tmp_path}/a.parquet:2", "column 'day'")
+    assert len(Driver(fl.io.files(tmp_path, value=Row, settle="0s")).poll()) == 3
+
+
+def test_the_source_states_the_types_of_its_parquet_files(tmp_path, caplog):
+    rows = {"price": [Decimal("9.50"), Decimal("100.00")], "raw": [b"\xff", b""]}
+    (tmp_path / "a.parquet").write_bytes(parquet_of(**rows))
+    source = fl.io.files(tmp_path, value=dict, settle="0s")
+    typed = msgspec.convert(Driver(source).poll(), list[annotation_of(source.data_type())])
+    assert {name: [getattr(one, name) for one in typed] for name in rows} == rows
+    assert "steps get 'price', 'raw' as text" in caplog.text
+    declared = fl.io.files(tmp_path, value=TypedDict("Sale", {"Price": Decimal})).data_type()
+    assert (declared.fields[0].type.precision, declared.fields[0].type.scale) == (5, 2)
+    (tmp_path / "b.parquet").write_bytes(parquet_of(price=["free"]))
+    assert source.data_type() == describe(dict)
+
+
 def test_the_96_bit_times_of_parquet_reach_beyond_those_of_nanoseconds(tmp_path):
     import pyarrow.parquet
 
@@ -279,7 +313,10 @@ def test_mistakes_are_reported_when_the_source_is_made(options):
 
 
 @pytest.mark.thorough
-def test_a_file_ten_times_as_large_takes_no_more_memory(tmp_path):
+def test_a_file_ten_times_as_large_takes_no_more_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(csv_table, "BLOCK_BYTES", 2**15)
+    importlib.import_module("flowlog.io.text_columns_arrow")
+
     def peak_bytes(count):
         path = tmp_path / f"{count}.csv"
         path.write_text("number,text\n" + f"1,{'x' * 100}\n" * count)

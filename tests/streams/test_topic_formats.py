@@ -205,6 +205,7 @@ def test_a_default_that_was_filled_in_is_written(form):
         (Order(1, at=datetime(2026, 1, 1)), "give it a time zone"),
         (Order(1, Decimal("0.001")), "[Ss]cale"),
         (Order(1, hour=time(1, tzinfo=UTC)), "would be read back"),
+        (Order(1, 1.5), "total is the float 1.5, but an Avro decimal needs a Decimal"),
         (Order(1.5), "integer|read back"),
         (Order(2**64), "large|range"),
     ],
@@ -621,3 +622,47 @@ def test_a_nested_protobuf_message_after_a_map_is_not_taken_for_its_neighbour(tm
         assert refunded.decode(data) == event.Refunded(cents=5)
         assert paid.decode(first) == event.Paid(cents=5)
         assert schema.to_json(first[5:]) == b'{"cents":5}'
+
+
+CREDIT, DEBIT = record("bank.Credit", cents="long"), record("bank.Debit", cents="long")
+LONGS = {"type": "map", "values": "long"}
+
+
+@pytest.mark.parametrize("more", [{}, {"dropped": "null"}], ids=["same schema", "resolved"])
+def test_a_dict_keeps_its_branch_of_an_avro_union_or_is_refused(more):
+    moves = {"type": "array", "items": ["null", "bank.Credit", "bank.Debit", LONGS, "string"]}
+    fields = {"move": [CREDIT, DEBIT], "moves": moves}
+    payload = b"\2\x0a" + b"\x0a\4\2\2\2\0\6\2\x0acents\2\0\x08\2x\0"  # Debit; each branch once
+    app, form = fl.App("shop"), fl.avro(dict, schema=record(**fields))
+    moved = app.topic("in", value=form).filter(lambda _: True).by(lambda _: "k", name="k")
+    moved.to_table(name="last").to(app.topic("out", value=form))
+    with app.test() as t:
+        registry = app._registry.get()
+        schema_id = registry.register("any", Schema(json.dumps(record(**fields, **more))))
+        t.send_raw("in", head_of(schema_id) + payload)
+        assert t.read_raw("out")[0].value[5:] == payload
+        parsed = parse(registry.schema(schema_id))
+        assert parsed.json_encoder(None)(parsed.to_json(payload)) == payload
+    with pytest.raises(ValueError, match=r'may be bank.Credit or bank.Debit.* add "-type"'):
+        read_back(form, {"move": {"cents": 5}, "moves": []})
+
+
+def test_a_dict_that_shows_its_branch_gets_no_further_key():
+    fee = record("Fee", cents="long", why={"type": "string", "default": ""})
+    for value in {"cents": 1}, {"cents": 1, "why": "late"}:
+        assert read_back(fl.avro(dict, schema=[fee, CREDIT]), value) == value
+
+
+def test_a_tag_that_is_no_avro_symbol_still_chooses_its_branch():
+    paid, lost = (msgspec.defstruct(n, [("cents", int)], tag=f"a.{n}") for n in ("Paid", "Lost"))
+    app = fl.App("shop")
+    serde = app.topic("in", value=fl.avro(paid | lost)).value_serde
+    with app.test():
+        assert [serde.encode(one(1))[5] for one in (paid, lost)] == [0, 2]
+
+
+@pytest.mark.parametrize("root", [tuple[Counted, Timed], tuple[Counted | Timed, ...]])
+def test_a_root_model_is_written_as_its_root(root):
+    kind = pydantic.RootModel[root]
+    value = kind((Counted(at=1), Timed(at=SECOND_DAY)))
+    assert read_back(fl.avro(kind), value) == value

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import count
 from typing import Any, Final
 
 import pyarrow as pa
@@ -11,32 +12,54 @@ from pyiceberg.schema import Schema
 
 from flowlog.io.arrow import schema_of
 from flowlog.io.arrow_options import Decimals
-from flowlog.io.columns import Column, Kind
+from flowlog.io.columns import Column
 from flowlog.streams.connectors.protocols import ConnectorError
 
-_TYPES: Final[Mapping[Kind, Any]] = {
-    "int": types.LongType,
-    "float": types.DoubleType,
-    "text": types.StringType,
-    "json": types.StringType,
-    "bool": types.BooleanType,
-    "bytes": types.BinaryType,
-    "decimal": types.DecimalType,
-    "date": types.DateType,
-    "time": types.TimeType,
-    "datetime": types.TimestamptzType,
-    "uuid": types.UUIDType,
+_TYPES: Final = {
+    pa.int32(): types.IntegerType(),
+    pa.int64(): types.LongType(),
+    pa.float64(): types.DoubleType(),
+    pa.string(): types.StringType(),
+    pa.bool_(): types.BooleanType(),
+    pa.binary(): types.BinaryType(),
+    pa.date32(): types.DateType(),
+    pa.time64("us"): types.TimeType(),
+    pa.timestamp("us"): types.TimestampType(),
+    pa.timestamp("us", "UTC"): types.TimestamptzType(),
+    pa.uuid(): types.UUIDType(),
+}
+_ALTERNATIVES: Final = {
+    pa.int64(): pa.int32(),
+    pa.timestamp("us"): pa.timestamp("us", "UTC"),
+    pa.timestamp("us", "UTC"): pa.timestamp("us"),
 }
 
 
 def new_schema(columns: Sequence[Column], decimals: Decimals, key_count: int) -> Any:
     """The first `key_count` columns identify a row. The others are optional."""
-    fields = []
-    for at, (column, held) in enumerate(zip(columns, schema_of(columns, decimals), strict=True)):
-        digits = (held.type.precision, held.type.scale) if column.kind == "decimal" else ()
-        field_type = _TYPES[column.kind](*digits)
-        fields.append(types.NestedField(at + 1, column.name, field_type, required=at < key_count))
+    ids = count(len(columns) + 1)
+    fields = [
+        types.NestedField(at + 1, one.name, _iceberg_type(one.type, ids), required=at < key_count)
+        for at, one in enumerate(schema_of(columns, decimals, "iceberg"))
+    ]
     return Schema(*fields, identifier_field_ids=list(range(1, key_count + 1)))
+
+
+def _iceberg_type(held: Any, ids: Iterator[int]) -> Any:
+    """Iceberg's name for an Arrow type. Nested fields take their numbers from `ids`."""
+    if pa.types.is_struct(held):
+        fields = (types.NestedField(next(ids), f.name, _iceberg_type(f.type, ids)) for f in held)
+        return types.StructType(*fields)
+    if pa.types.is_map(held):
+        key, item = _iceberg_type(held.key_type, ids), _iceberg_type(held.item_type, ids)
+        return types.MapType(next(ids), key, next(ids), item, value_required=False)
+    if pa.types.is_list(held):
+        return types.ListType(
+            next(ids), _iceberg_type(held.value_type, ids), element_required=False
+        )
+    if pa.types.is_decimal(held):
+        return types.DecimalType(held.precision, held.scale)
+    return _TYPES[held]
 
 
 def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: int) -> Any:
@@ -47,14 +70,21 @@ def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: i
     """
     fields, problems = [], []
     rest = {field.name: field for field in stored.fields}
-    for at, (column, field) in enumerate(zip(columns, schema_of(columns, {}), strict=True)):
-        found = rest.pop(column.name, None)
+    usual = schema_of(columns, {}, "iceberg")
+    for at, (column, field) in enumerate(zip(columns, usual, strict=True)):
+        found, own = (
+            rest.pop(column.name, None),
+            field.type if column.kind == "json" else column.kind,
+        )
         if found is None:
-            problems.append(f"it has no column {column.name!r} ({column.kind})")
-        elif (held := _arrow_type(column.kind, field.type, found.field_type)) is None:
-            problems.append(f"{column.name!r} is {found.field_type} there, but {column.kind} here")
-        else:
+            problems.append(f"it has no column {column.name!r} ({own})")
+            continue
+        is_json = column.legacy().kind == "json" and found.field_type == types.StringType()
+        try:
+            held = pa.string() if is_json else _stored_type(field.type, found.field_type)
             fields.append(pa.field(column.name, held, not found.required and at >= key_count))
+        except TypeError:
+            problems.append(f"{column.name!r} is {found.field_type} there, but {own} here")
     problems += [f"it requires the column {one.name!r}" for one in rest.values() if one.required]
     if problems:
         lacks_one = len(stored.fields) - len(rest) < len(columns)
@@ -66,9 +96,21 @@ def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: i
     return pa.schema(fields)
 
 
-def _arrow_type(kind: Kind, usual: Any, stored: Any) -> Any:
-    if kind == "int" and isinstance(stored, types.IntegerType):
-        return pa.int32()
-    if not isinstance(stored, _TYPES[kind]):
-        return None
-    return pa.decimal128(stored.precision, stored.scale) if kind == "decimal" else usual
+def _stored_type(usual: Any, stored: Any) -> Any:
+    """The Arrow type in which a stored type takes values of the usual one. Raises TypeError."""
+    match stored:
+        case types.DecimalType() if pa.types.is_decimal(usual):
+            return pa.decimal128(stored.precision, stored.scale)
+        case types.ListType(element_required=False) if pa.types.is_list(usual):
+            return pa.list_(_stored_type(usual.value_type, stored.element_type))
+        case types.MapType(value_required=False) if pa.types.is_map(usual):
+            key = _stored_type(usual.key_type, stored.key_type)
+            return pa.map_(key, _stored_type(usual.item_type, stored.value_type))
+        case types.StructType() if pa.types.is_struct(usual):
+            if not any(one.required for one in stored.fields):
+                parts = {one.name: one.field_type for one in stored.fields}
+                return pa.struct([(f.name, _stored_type(f.type, parts.get(f.name))) for f in usual])
+    for held in usual, _ALTERNATIVES.get(usual):
+        if held in _TYPES and _TYPES[held] == stored:
+            return held
+    raise TypeError(stored)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
@@ -22,6 +23,8 @@ from .catalog import ConflictError, Connection
 from .files import FileChanges, write_files
 from .schemas import arrow_schema, new_schema
 
+_FORMAT: Final = "flowlog.format"
+"""A table that has offsets without this property was written by the release 02b56778."""
 _ATTEMPTS: Final = 8
 _FIRST_PAUSE_S: Final = 0.02
 
@@ -40,8 +43,12 @@ class IcebergWriter:
         self._key_count = self._layout.key_count if run.is_table else 0
         columns = self._layout.columns
         for column in columns[: self._key_count]:
-            if column.kind == "float":
+            if column.legacy().kind == "float":
                 raise ConnectorError(f"the key {column.name!r} is a float, which Iceberg forbids")
+        # A key such as `int | float` is JSON text.
+        columns = tuple(
+            one.legacy() if one.is_key and one.kind == "float" else one for one in columns
+        )
         schema = new_schema(columns, options.decimals, self._key_count)
         with connection.mapped_errors():
             self._arrow_schema(connection.load_or_create(name, schema))
@@ -84,8 +91,9 @@ class IcebergWriter:
         self, table: Any, rows: list[tuple[Any, ...]], keys: list[tuple[Any, ...]]
     ) -> FileChanges:
         columns, schema, count = self._layout.columns, self._arrow_schema(table), self._key_count
-        removed = table_of(columns[:count], pa.schema(list(schema)[:count]), keys) if keys else None
-        return write_files(table, table_of(columns, schema, rows), removed)
+        convert = partial(table_of, is_legacy=_is_legacy(table))
+        removed = convert(columns[:count], pa.schema(list(schema)[:count]), keys) if keys else None
+        return write_files(table, convert(columns, schema, rows), removed)
 
     def _commit(self, table: Any, batch: SinkBatch, changes: FileChanges) -> None:
         with table.transaction() as transaction:
@@ -95,7 +103,8 @@ class IcebergWriter:
                     snapshot.delete_data_file(file)
                 for file in changes.added:
                     snapshot.append_data_file(file)
-            transaction.set_properties({self._property(batch.partition): str(batch.next_offset)})
+            offset = {self._property(batch.partition): str(batch.next_offset)}
+            transaction.set_properties(offset if _is_legacy(table) else offset | {_FORMAT: "2"})
 
     def _load_for(self, batch: SinkBatch) -> Any:
         table = self._connection.load(self._name)
@@ -112,3 +121,8 @@ class IcebergWriter:
 
     def _property(self, partition: int) -> str:
         return f"flowlog.offset.{self._run.id}.{partition}"
+
+
+def _is_legacy(table: Any) -> bool:
+    names = table.properties
+    return _FORMAT not in names and any(name.startswith("flowlog.offset.") for name in names)

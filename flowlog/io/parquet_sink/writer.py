@@ -13,12 +13,18 @@ from flowlog.base.object_store import ObjectStore
 from flowlog.io.arrow import schema_of, table_of
 from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import Column, layout_of
+from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
 
 from .commits import STATE_FOLDER, PartitionCommits
 
 _COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
-_CHANGE_COLUMNS: Final = Column("_offset", "int", False), Column("_deleted", "bool", False)
+_FORMAT_FILE: Final = f"{STATE_FOLDER}/format"
+"""A folder without this file was made by the release 02b56778."""
+_CHANGE_COLUMNS: Final = (
+    Column("_offset", DataType("int"), False),
+    Column("_deleted", DataType("bool"), False),
+)
 
 
 class ParquetWriter:
@@ -33,9 +39,14 @@ class ParquetWriter:
         self._run = run
         self._tuple_of = layout.tuple_of
         self._columns = (*layout.columns, *added)
-        self._schema = schema_of(self._columns, options.decimals)
+        schema = schema_of(self._columns, options.decimals)
         self._commits = {one: PartitionCommits(store, run.id, one) for one in run.partitions}
-        _check_columns(store, self._schema)
+        if store.read_durable(_COLUMNS_FILE) is None:
+            store.create(_FORMAT_FILE, b"2")
+        self._is_legacy = store.read_durable(_FORMAT_FILE) is None
+        legacy = schema_of([one.legacy() for one in self._columns], {})
+        others = [one for one in legacy if one.name not in options.decimals]
+        self._schema = _folder_schema(store, schema, others)
 
     def stored_offsets(self) -> Mapping[int, int]:
         found = {partition: one.recover() for partition, one in self._commits.items()}
@@ -52,18 +63,26 @@ class ParquetWriter:
         else:
             rows = list(map(tuple_of, batch.rows))
         file = pa.BufferOutputStream()
-        pq.write_table(table_of(self._columns, self._schema, rows), file, compression="zstd")
+        table = table_of(self._columns, self._schema, rows, is_legacy=self._is_legacy)
+        pq.write_table(table, file, compression="zstd")
         return bytes(file.getvalue())
 
 
-def _check_columns(store: ObjectStore, schema: Any) -> None:
-    """Most readers take the columns of one file for those of all, and drop or cast the rest."""
+def _folder_schema(store: ObjectStore, schema: Any, others: list[Any]) -> Any:
+    """The schema, with those of the `others` fields in it that the folder has.
+
+    Most readers take the columns of one file for those of all, and drop or cast the rest.
+    """
     wanted = {field.name: _type_name(field.type) for field in schema}
     content = store.read_durable(_COLUMNS_FILE)
     if content is None:
         store.create(_COLUMNS_FILE, json.dumps(wanted, indent=1).encode())
         content = store.read_durable(_COLUMNS_FILE) or b"{}"
     found = json.loads(content)
+    for field in others:
+        if found.get(field.name) == _type_name(field.type):
+            schema = schema.set(schema.get_field_index(field.name), field)
+            wanted[field.name] = found[field.name]
     changes = [
         f"{name!r} is {found.get(name, 'missing')} there, but {wanted.get(name, 'missing')} here"
         for name in wanted | found
@@ -79,6 +98,7 @@ def _check_columns(store: ObjectStore, schema: Any) -> None:
             "the server ignores If-None-Match, so records could be written twice",
             hint="use a version that supports conditional writes",
         )
+    return schema
 
 
 def _type_name(arrow_type: Any) -> str:

@@ -16,8 +16,9 @@ from typing import Any, Final, TypeVar
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.schema.annotations import field_annotations
+from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
-from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.resolve import without_none
 from flowlog.streams.serdes.typed_json import type_name
 
@@ -52,7 +53,7 @@ def postgres(
     Raises:
         ConfigError: an argument is not valid, or the extra `postgres` is missing.
     """
-    parsed, fields = DatabaseUrl(url), fields_of(value)
+    parsed, fields = DatabaseUrl(url), field_annotations(value)
     if parsed.dialect != "postgresql":
         raise ConfigError(f"fl.io.postgres cannot read {parsed}", hint="use postgresql://...")
     if not fields:
@@ -103,3 +104,9 @@ class PostgresSource:
         from .reading import read_table
 
         return read_table(self, run)
+
+    def data_type(self) -> DataType:
+        """See `DescribedSource`."""
+        from .reading import read_type
+
+        return read_type(self)

@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flowlog.schema.annotations import field_annotations
+from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError, SourceRun
-from flowlog.streams.serdes.fields import fields_of
 
 from . import catalog, publishing, snapshot
 from .connection import Chunks, Command, Connection, connect, one_row, translated
 from .pgoutput import Decoder, status_message
 from .progress import Origin, Progress
-from .records import Change, RecordMaker
+from .records import Change, RecordMaker, row_type
 
 if TYPE_CHECKING:
     from . import PostgresSource
@@ -36,13 +37,25 @@ def read_table(source: PostgresSource, run: SourceRun) -> Chunks:
         yield from _Reader(source, run, connection).read()
 
 
+def read_type(source: PostgresSource) -> DataType:
+    """Implement `DescribedSource.data_type`."""
+    with translated(source.url), connect(source.url) as connection:
+        return row_type(connection, _describe(source, connection), source.value_type)
+
+
+def _describe(source: PostgresSource, connection: Connection) -> catalog.Table:
+    path = [source.schema, source.table] if source.schema else [source.table]
+    fields = list(field_annotations(source.value_type))
+    return catalog.describe(connection, path, fields, source.key_names)
+
+
 class _Reader:
     def __init__(self, source: PostgresSource, run: SourceRun, connection: Connection) -> None:
         self._source = source
         self._run = run
         self._connection = connection
         self._slot = source.slot or catalog.slot_name(run.app, run.name)
-        self._table = self._describe()
+        self._table = _describe(self._source, self._connection)
         self._maker = RecordMaker(connection, self._table, source)
         self._confirmed_lsn = 0
         """The `lsn` of the last progress that is committed."""
@@ -69,15 +82,9 @@ class _Reader:
         with connect(self._source.url, replication="database") as replication:
             yield from self._follow(replication, origin, progress)
 
-    def _describe(self) -> catalog.Table:
-        source = self._source
-        path = [source.schema, source.table] if source.schema else [source.table]
-        fields = list(fields_of(source.value_type))
-        return catalog.describe(self._connection, path, fields, source.key_names)
-
     def _check_table(self, origin: Origin, system_id: str) -> None:
         """The slot says nothing of a table that is dropped, or leaves the publication."""
-        table = self._describe()
+        table = _describe(self._source, self._connection)
         now = catalog.origin_of(self._connection, table, self._slot, system_id)
         catalog.check_origin(table, origin, now)
         refusal = publishing.why_writes_fail(self._connection, table)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
+from decimal import Decimal
 from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -15,13 +16,16 @@ from psycopg.adapt import Transformer
 from psycopg.pq import Format
 from psycopg.types.datetime import IntervalLoader
 
+from flowlog.io.postgres_types import BASE_TYPE
+from flowlog.schema.annotations import describe, field_annotations
+from flowlog.schema.model import DataField, DataType, refined
+from flowlog.schema.sql import type_of_postgres
 from flowlog.streams.connectors.protocols import BadRow
 from flowlog.streams.records import Rec
-from flowlog.streams.serdes.fields import fields_of
 from flowlog.streams.serdes.resolve import serde_for, without_none
 from flowlog.streams.serdes.typed_json import models_in
 
-from .catalog import Column, Table
+from .catalog import Table
 from .connection import Connection
 
 if TYPE_CHECKING:
@@ -34,9 +38,10 @@ Change = tuple[Cells, bool, int]
 
 _TYPES: Final = psycopg.postgres.types
 _TEXT: Final = _TYPES["text"]
-_JSON: Final = (_TYPES["json"].oid, _TYPES["jsonb"].oid)
-_JSON_ARRAYS: Final = (_TYPES["json"].array_oid, _TYPES["jsonb"].array_oid)
-_BYTEA: Final = _TYPES["bytea"].oid
+_COLUMN_TYPES: Final = f"""
+SELECT attname::text, base.oid, base.spelled FROM pg_attribute, {BASE_TYPE}
+WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped
+"""
 
 
 class _ExactInterval(IntervalLoader):
@@ -50,15 +55,15 @@ class RecordMaker:
     """Decodes the rows of one table."""
 
     def __init__(self, connection: Connection, table: Table, source: PostgresSource) -> None:
-        fields = {name: without_none(one) for name, one in fields_of(source.value_type).items()}
+        fields = {one.name: one.type for one in describe(source.value_type).fields}
         connection.adapters.register_loader("interval", _ExactInterval)
-        oids = [_loader_oid(one, fields[one.name]) for one in table.columns]
+        found = _column_types(connection, table)
         self._table = table
-        self._load = _loader(connection, oids)
+        self._load = _loader(connection, [_loader_oid(*found[n], one) for n, one in fields.items()])
         self._decoders = [
             (at, decode)
-            for at, one in enumerate(table.columns)
-            if (decode := _decoder(one, fields[one.name]))
+            for at, (name, declared) in enumerate(fields.items())
+            if (decode := _decoder(found[name][1], declared))
         ]
         self._key_places = [list(fields).index(name) for name in source.key_names]
         self._key_type = source.key_type
@@ -87,7 +92,10 @@ class RecordMaker:
     def _decoded(self, loaded: Sequence[Any]) -> list[Any]:
         values = list(loaded)
         for at, decode in self._decoders:
-            values[at] = None if values[at] is None else decode(values[at])
+            try:
+                values[at] = None if values[at] is None else decode(values[at])
+            except (ValueError, msgspec.DecodeError) as error:
+                raise ValueError(f"column {self._table.columns[at].name!r}: {error}") from None
         return values
 
     def _bad_row(self, cells: Cells, error: Exception) -> BadRow:
@@ -98,23 +106,61 @@ class RecordMaker:
         return BadRow(error, place, msgspec.json.encode(row), key.encode())
 
 
-def _loader_oid(column: Column, declared: Any) -> int:
+def row_type(connection: Connection, table: Table, value_type: Any) -> DataType:
+    """The type of the class, with the digits and the zones that the table's columns declare."""
+    fields = (DataField(name, one) for name, (_, one) in _column_types(connection, table).items())
+    return refined(describe(value_type), DataType("record", fields=tuple(fields)))
+
+
+def _column_types(connection: Connection, table: Table) -> dict[str, tuple[int, DataType]]:
+    """By name: the oid of the type without its domains, and that type."""
+    rows = connection.execute(_COLUMN_TYPES, [table.oid])
+    return {name: (oid, type_of_postgres(spelled).optional()) for name, oid, spelled in rows}
+
+
+def _innermost(described: DataType) -> DataType:
+    return _innermost(described.items[0]) if described.kind in ("list", "set") else described
+
+
+def _is_plain_text(declared: DataType) -> bool:
+    return declared.kind == "text" and not declared.symbols
+
+
+def _loader_oid(oid: int, stored: DataType, declared: DataType) -> int:
     """A `str` takes any column. A type that psycopg does not know, such as an enum, is text."""
-    if declared is str or column.base_oid in _JSON:
+    if _is_plain_text(declared) or stored.kind == "json":
         return _TEXT.oid
-    if column.base_oid in _JSON_ARRAYS or (column.is_array and _TYPES.get(column.base_oid) is None):
+    is_text = _innermost(stored).kind == "json" or _is_plain_text(_innermost(declared))
+    if stored.kind == "list" and (is_text or _TYPES.get(oid) is None):
         return _TEXT.array_oid
-    return column.base_oid
+    return oid
 
 
-def _decoder(column: Column, declared: Any) -> Callable[[Any], Any] | None:
+def _decoder(stored: DataType, declared: DataType) -> Callable[[Any], Any] | None:
     """What follows the loader. JSON is decoded by its field's type, so a Decimal keeps all digits."""
-    if declared is not str and column.base_oid in (*_JSON, *_JSON_ARRAYS):
-        decode = serde_for(declared).decode
-        return lambda loaded: None if loaded == "null" else decode(_json_text(loaded).encode())
-    if declared is bytes and column.base_oid != _BYTEA:  # msgspec would take text for base 64.
-        return lambda loaded: loaded.encode() if isinstance(loaded, str) else loaded
+    match _innermost(stored).kind, _innermost(declared).kind:
+        case "json", _ if without_none(declared.annotation) is not str:
+            decode = serde_for(declared.annotation).decode
+            return lambda loaded: None if loaded == "null" else decode(_json_text(loaded).encode())
+        case "text", "bytes":  # msgspec would take the text for base 64.
+            return partial(_each, lambda one: one.encode() if isinstance(one, str) else one)
+        case "decimal" | "float", "int":
+            return partial(_each, _whole_number)
+        case "decimal", "float":
+            return partial(_each, float)
     return None
+
+
+def _each(convert: Callable[[Any], Any], loaded: Any) -> Any:
+    if isinstance(loaded, list):
+        return [None if one is None else _each(convert, one) for one in loaded]
+    return convert(loaded)
+
+
+def _whole_number(number: Decimal | float) -> int:
+    if not Decimal(number).is_finite() or number != int(number):
+        raise ValueError(f"{number} is not a whole number")
+    return int(number)
 
 
 def _json_text(loaded: str | list[Any] | None) -> str:
@@ -131,7 +177,7 @@ def _loader(connection: Connection, oids: Sequence[int]) -> Callable[[Cells], Se
 
 def _builder(value_type: Any) -> tuple[list[str], Callable[[dict[str, Any]], Any]]:
     """What checks a dict and makes a value of it, and the names that it expects for the fields."""
-    names = list(fields_of(value_type))
+    names = list(field_annotations(value_type))
     if models_in(value_type):
         from pydantic import TypeAdapter
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple, Protocol
 
 from sqlalchemy import Connection, Engine
-from sqlalchemy.types import TypeEngine
 
-from flowlog.io.columns import Kind, Layout
+from flowlog.io.columns import Column, Layout
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.schema.model import DataType
 
 Row = Sequence[Any]
 Convert = Callable[[Any], Any]
@@ -69,8 +69,7 @@ class Found(NamedTuple):
 class Dialect(Protocol):
     """The methods that take a connection run within its transaction."""
 
-    @property
-    def types(self) -> Mapping[Kind, TypeEngine[Any]]:
+    def column_type(self, described: DataType) -> str:
         """For a new table."""
 
     def engine(self, url: DatabaseUrl) -> Engine:
@@ -82,8 +81,12 @@ class Dialect(Protocol):
     def columns(self, connection: Connection) -> Sequence[Found]:
         """They cannot change until the transaction ends. Empty if there is no such table."""
 
-    def converter(self, kind: Kind, column_type: str) -> Convert | None:
-        """None if values go in as they are. Raises TypeError if the column is not for this kind."""
+    def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
+        """None if values go in as they are. `to_utc` is for instants; see `schema.clock_times`.
+
+        Raises:
+            TypeError: the type cannot hold the column's values.
+        """
 
     def write(self, connection: Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         """Delete keys, then insert or upsert rows. In a keyed table, no key comes twice."""

@@ -2,75 +2,39 @@
 
 from __future__ import annotations
 
-import re
 import zlib
-from collections.abc import Mapping, Sequence
-from datetime import datetime, time
-from decimal import Decimal
-from functools import partial
+from collections.abc import Sequence
 from typing import Any, Final
 
 import psycopg
 import sqlalchemy as sa
-from sqlalchemy.dialects import postgresql
 
-from flowlog.io.columns import Kind
+from flowlog.io.columns import Column
+from flowlog.io.postgres_types import BASE_TYPE
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.schema.model import DataType
+from flowlog.schema.sql import postgres_type
 from flowlog.streams.connectors.protocols import ConnectorError
 
 from .dialect import Blame, Convert, Found, Row, Target, listed
+from .postgres_values import postgres_converter
 
-_TYPES: Final[Mapping[Kind, sa.types.TypeEngine[Any]]] = {
-    "int": sa.BIGINT(),
-    "float": sa.DOUBLE_PRECISION(),
-    "text": sa.TEXT(),
-    "bool": sa.BOOLEAN(),
-    "bytes": postgresql.BYTEA(),
-    "decimal": sa.NUMERIC(),
-    "date": sa.DATE(),
-    "time": sa.TIME(),
-    "datetime": sa.TIMESTAMP(timezone=True),
-    "uuid": sa.UUID(),
-    "json": postgresql.JSONB(),
-}
-_TEXT: Final = ("text", "character varying")
-_HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
-    "int": ("smallint", "integer", "bigint", "numeric"),
-    "float": ("double precision", "numeric"),
-    "text": (*_TEXT, "character", "citext", "enum"),
-    "bool": ("boolean",),
-    "bytes": ("bytea",),
-    "decimal": ("numeric",),
-    "date": ("date",),
-    "time": ("time without time zone",),
-    "datetime": ("timestamp with time zone", "timestamp without time zone"),
-    "uuid": ("uuid", *_TEXT),
-    "json": ("json", "jsonb", *_TEXT),
-}
-_SIZES: Final = re.compile(r"\(([-\d,]+)\)")
 _NAME_BYTES_MAX: Final = 63
 _CREATING_LOCK: Final = int.from_bytes(b"flowlog")
 _ROW_STATES: Final = ("21", "22", "23", "44", "54000", "P0")
 """Prefixes of SQLSTATE: a key twice, bad data, constraints, a key too long, a trigger's exception."""
 _SETUP_STATES: Final = ("0A", "3F", "42", "54")
 
-_COLUMNS: Final = """
-SELECT attname::text,
-    CASE typtype
-        WHEN 'e' THEN 'enum'
-        WHEN 'd' THEN format_type(typbasetype, typtypmod)
-        ELSE format_type(atttypid, atttypmod)
-    END,
+_COLUMNS: Final = f"""
+SELECT attname::text, base.spelled,
     attnotnull AND NOT atthasdef AND attidentity = '' AND typdefault IS NULL
-FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid, {BASE_TYPE}
 WHERE attrelid = to_regclass(%s) AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
 
 
 class Postgres:
     """See `Dialect`."""
-
-    types = _TYPES
 
     def __init__(self, target: Target) -> None:
         """Raises ConnectorError for a name that PostgreSQL would cut short."""
@@ -79,6 +43,9 @@ class Postgres:
                 raise ConnectorError(f"the name {name!r} is longer than {_NAME_BYTES_MAX} bytes")
         self._target = target
         self._found: list[Found] = []
+
+    def column_type(self, described: DataType) -> str:
+        return postgres_type(described)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
         return sa.create_engine(
@@ -103,19 +70,8 @@ class Postgres:
         self._found = [Found(*row) for row in driver.execute(_COLUMNS, [table])]
         return self._found
 
-    def converter(self, kind: Kind, column_type: str) -> Convert | None:
-        """The server refuses what overflows. Only what it would round or cut is checked here."""
-        base, found = _SIZES.sub("", column_type), _SIZES.search(column_type)
-        if base not in _HOLDERS[kind]:
-            raise TypeError(column_type)
-        size = int(found[1].rpartition(",")[2]) if found else None
-        if kind == "time":
-            return partial(_with_second_digits, 6 if size is None else size)
-        if size is None:
-            return None
-        if kind == "datetime":
-            return partial(_with_second_digits, size)
-        return partial(_with_scale if base == "numeric" else _with_length, size)
+    def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
+        return postgres_converter(column, column_type, to_utc)
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         driver, target = _driver(connection), self._target
@@ -167,24 +123,3 @@ def _copy(driver: psycopg.Connection[Any], into: str, rows: Sequence[Row]) -> No
         write = copy.write_row
         for row in rows:
             write(row)
-
-
-def _with_length(length: int, value: object) -> object:
-    if len(str(value)) > length:
-        raise ValueError(f"the text has more than {length} characters")
-    return value
-
-
-def _with_scale(scale: int, value: object) -> object:
-    _, digits, exponent = Decimal(str(value)).as_tuple()
-    if isinstance(exponent, int) and exponent < -scale and any(digits[exponent + scale :]):
-        raise ValueError(f"{value} would be rounded to {scale} decimal places")
-    return value
-
-
-def _with_second_digits(count: int, value: datetime | time) -> object:
-    if value.microsecond % 10 ** (6 - count):
-        raise ValueError(f"{value} would be rounded to {count} decimal places")
-    if isinstance(value, time) and value.tzinfo is not None:
-        raise ValueError(f"{value} would lose its time zone")
-    return value

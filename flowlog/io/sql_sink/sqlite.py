@@ -7,30 +7,20 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Mapping, Sequence
-from datetime import datetime
-from math import isnan
-from typing import Any, Final
+from datetime import datetime, timedelta
+from decimal import Decimal
+from math import isfinite, isnan
+from typing import Final
 
 import sqlalchemy as sa
 
-from flowlog.io.columns import Kind
+from flowlog.io.columns import Column
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.schema.model import DataType, Kind
+from flowlog.schema.sql import sqlite_type
 
 from .dialect import Blame, Convert, Found, Row, Target, listed, quoted
 
-_TYPES: Final[Mapping[Kind, sa.types.TypeEngine[Any]]] = {
-    "int": sa.INTEGER(),
-    "float": sa.REAL(),
-    "text": sa.TEXT(),
-    "bool": sa.BOOLEAN(),
-    "bytes": sa.BLOB(),
-    "decimal": sa.TEXT(),
-    "date": sa.DATE(),
-    "time": sa.TIME(),
-    "datetime": sa.DATETIME(),
-    "uuid": sa.TEXT(),
-    "json": sa.TEXT(),
-}
 _AFFINITIES: Final = {
     "INT": "integer",
     **dict.fromkeys(("CHAR", "CLOB", "TEXT"), "text"),
@@ -44,7 +34,8 @@ _HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
     "text": ("text",),
     "bool": ("integer", "numeric"),
     "bytes": (),
-    "decimal": ("text",),
+    "decimal": ("text", "numeric"),
+    "duration": ("integer", "numeric"),
     "date": ("text", "numeric"),
     "time": ("text", "numeric"),
     "datetime": ("text", "numeric"),
@@ -62,7 +53,16 @@ _SETUP_CODES: Final = (
 def _number(value: float) -> float:
     if isnan(value):
         raise ValueError("SQLite would store NaN as NULL")
+    if float(value) != value:
+        raise ValueError(f"{value} would be rounded")
     return value
+
+
+def _decimal_number(value: Decimal) -> float:
+    """SQLite keeps 15 digits of a number."""
+    if not (isfinite(value) and abs(value) < 1e15 and Decimal(f"{float(value):.15g}") == value):
+        raise ValueError(f"{value} has more than the 15 digits that SQLite keeps; use TEXT")
+    return float(value)
 
 
 def _text(value: str) -> str:
@@ -79,7 +79,7 @@ def _datetime(value: datetime) -> str:
 _CONVERTERS: Final[Mapping[Kind, Convert]] = {
     "float": _number,
     "text": _text,
-    "datetime": _datetime,
+    "duration": lambda value: value // timedelta(microseconds=1),
     "decimal": str,
     "date": str,
     "time": str,
@@ -90,10 +90,11 @@ _CONVERTERS: Final[Mapping[Kind, Convert]] = {
 class Sqlite:
     """See `Dialect`."""
 
-    types = _TYPES
-
     def __init__(self, target: Target) -> None:
         self._target = target
+
+    def column_type(self, described: DataType) -> str:
+        return sqlite_type(described)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
         """Each transaction takes the write lock at once. The driver would begin none before DDL."""
@@ -114,11 +115,16 @@ class Sqlite:
         )
         return [Found(*row) for row in rows]
 
-    def converter(self, kind: Kind, column_type: str) -> Convert | None:
+    def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
         matches = (one for part, one in _AFFINITIES.items() if part in column_type.upper())
-        if next(matches, "numeric" if column_type else "blob") not in ("blob", *_HOLDERS[kind]):
+        kind, affinity = column.kind, next(matches, "numeric" if column_type else "blob")
+        if affinity not in ("blob", *_HOLDERS[kind]):
             raise TypeError(column_type)
-        return _CONVERTERS.get(kind)
+        if kind == "datetime":
+            return lambda value: _datetime(to_utc(value))
+        if (kind, affinity) == ("decimal", "numeric"):
+            return _decimal_number
+        return column.json_writer() if kind == "json" else _CONVERTERS.get(kind)
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         target, driver = self._target, connection.connection.driver_connection

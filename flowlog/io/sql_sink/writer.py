@@ -6,17 +6,31 @@ The table `flowlog_offsets` is a stored format.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 import sqlalchemy as sa
 
+from flowlog.io.columns import Column
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.schema.clock_times import in_utc, local_in_utc
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkBatch, SinkRow
 
 from .dialect import Convert, Dialect, Found, Row, Target
 
 OFFSETS_TABLE: Final = "flowlog_offsets"
+_FORMAT_ROW: Final = {"sink": "flowlog format 2", "partition": -1, "next_offset": 0}
+"""A table that has offsets without this row was written by the release 02b56778."""
+
+
+class _NamedType(sa.types.UserDefinedType[Any]):
+    cache_ok = True
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def get_col_spec(self, **_: Any) -> str:
+        return self.name
 
 
 @contextmanager
@@ -76,6 +90,7 @@ class SqlWriter:
             sa.Column("next_offset", sa.BigInteger, nullable=False),
             schema=target.schema,
         )
+        self._is_legacy = False
         self._found: Sequence[Found] | None = None
         self._converters: list[tuple[int, Convert]] = []
         """For the columns in `_found`, by place in a row."""
@@ -86,8 +101,12 @@ class SqlWriter:
         with connection.begin():
             self._dialect.begin_creating(connection)
             self._offsets.create(connection, checkfirst=True)
-            if not self._read_offsets():
-                self._new_table().create(connection, checkfirst=True)
+            is_new = not (
+                self._read_offsets() or sa.inspect(connection).has_table(target.name, target.schema)
+            )
+            if is_new:
+                self._new_table().create(connection)
+            self._is_legacy = not self._claim_format(is_new)
             self._check_columns()
             if target.is_keyed and set(target.key_names) not in self._unique_keys():
                 raise ConnectorError(
@@ -107,12 +126,25 @@ class SqlWriter:
             self._move_offset(batch)
             self._dialect.write(self._connection, self._converted(rows), self._converted(deleted))
 
+    def _claim_format(self, is_new: bool) -> bool:
+        """Add `_FORMAT_ROW` unless the table has older rows. Returns whether it is there."""
+        offsets, name = self._offsets, self._target.name
+        query = sa.select(offsets.c.sink).where(offsets.c.table_name == name)
+        sinks = set(self._connection.scalars(query))
+        if _FORMAT_ROW["sink"] in sinks:
+            return True
+        if sinks and not is_new:
+            return False
+        self._connection.execute(offsets.insert().values({**_FORMAT_ROW, "table_name": name}))
+        return True
+
     def _new_table(self) -> sa.Table:
-        target, types = self._target, self._dialect.types
+        target, type_of = self._target, self._dialect.column_type
+        types = {one.name: _NamedType(type_of(one.type)) for one in target.layout.columns}
         columns = [
-            sa.Column(one.name, types[one.kind], primary_key=True, autoincrement=False, quote=True)
+            sa.Column(one.name, types[one.name], primary_key=True, autoincrement=False, quote=True)
             if one.is_key and target.is_keyed
-            else sa.Column(one.name, types[one.kind], nullable=one.is_nullable, quote=True)
+            else sa.Column(one.name, types[one.name], nullable=one.is_nullable, quote=True)
             for one in target.layout.columns
         ]
         return sa.Table(target.name, sa.MetaData(), *columns, schema=target.schema, quote=True)
@@ -129,7 +161,8 @@ class SqlWriter:
         """Runs for each batch: a column that was narrowed meanwhile would round without an error."""
         found = self._dialect.columns(self._connection)
         if found != self._found:
-            self._converters, self._found = _converters(self._target, self._dialect, found), found
+            self._converters = _converters(self._target, self._dialect, found, self._is_legacy)
+            self._found = found
 
     def _of_this_sink(self) -> list[sa.ColumnElement[bool]]:
         return [self._offsets.c[name] == value for name, value in self._owner.items()]
@@ -181,13 +214,13 @@ class SqlWriter:
             if at < len(columns):  # A key has only the first columns.
                 try:
                     columns[at] = [None if one is None else convert(one) for one in columns[at]]
-                except ValueError as error:
+                except (ValueError, OverflowError) as error:
                     raise BadRowError(f"column {self._target.names[at]!r}: {error}") from None
         return list(zip(*columns, strict=True))
 
 
 def _converters(
-    target: Target, dialect: Dialect, found: Sequence[Found]
+    target: Target, dialect: Dialect, found: Sequence[Found], is_legacy: bool
 ) -> list[tuple[int, Convert]]:
     """Raises ConnectorError unless the table has a fitting column for each of the sink's."""
     table = f"table {target.quoted}"
@@ -198,7 +231,7 @@ def _converters(
         )
     types, converters = {one.name: one.type for one in found}, []
     for at, column in enumerate(target.layout.columns):
-        needed = dialect.types[column.kind]
+        needed = dialect.column_type(column.type)
         if column.name not in types:
             raise ConnectorError(
                 f"{table} has no column {column.name!r}",
@@ -207,7 +240,7 @@ def _converters(
                 + (", or name the key's column with key=" if column.is_key else ""),
             )
         try:
-            convert = dialect.converter(column.kind, types[column.name])
+            convert = _converter(dialect, column, types[column.name], is_legacy)
         except TypeError:
             raise ConnectorError(
                 f"column {column.name!r} of {table} is {types[column.name]}, which cannot hold"
@@ -223,3 +256,14 @@ def _converters(
                 hint="give it a default, or allow NULL",
             )
     return converters
+
+
+def _converter(
+    dialect: Dialect, column: Column, column_type: str, is_legacy: bool
+) -> Convert | None:
+    """A text column may fit both forms of a column. It then keeps the form that its rows have."""
+    first, second = (column.legacy(), column) if is_legacy else (column, column.legacy())
+    to_utc = local_in_utc if is_legacy else in_utc
+    with suppress(TypeError):
+        return dialect.converter(first, column_type, to_utc)
+    return dialect.converter(second, column_type, to_utc)

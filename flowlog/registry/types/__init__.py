@@ -9,6 +9,7 @@ from typing import Final, Protocol, Self
 from flowlog.base.extras import require
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.schemas import Resolved, SchemaType
+from flowlog.schema.model import DataType
 
 _HOMES: Final = {
     "AVRO": ("avro", "avro", "fastavro"),
@@ -28,6 +29,9 @@ class Parsed(Protocol):
 
     def stored_text(self) -> str:
         """The spelling that the registry keeps."""
+
+    def data_type(self, message: str | None = None) -> DataType:
+        """The type of its data. `message` names one of a Protobuf file's, if not the first."""
 
     def cannot_read(self, writer: Self) -> Iterator[str]:
         """Why a reader with this schema may fail on the writer's data; nothing if it cannot."""

@@ -22,30 +22,20 @@ from flowlog.base.extras import require
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.json_text import as_json, exact_json
 from flowlog.registry.schemas import Resolved
+from flowlog.schema.avro import LOGICAL_TYPES, PRIMITIVE_TYPES, type_of_avro
+from flowlog.schema.model import SCALAR_CLASSES, DataType
 
-LOGICAL_CLASSES: Final[dict[str, type]] = {
-    "decimal": Decimal,
-    "uuid": UUID,
-    "date": date,
-    **dict.fromkeys(("time-millis", "time-micros"), time),
-    **dict.fromkeys(("timestamp-millis", "timestamp-micros"), datetime),
-    **dict.fromkeys(("local-timestamp-millis", "local-timestamp-micros"), datetime),
-}
-_CLASSES: Final[dict[str, Any]] = {
-    "null": None,
-    "boolean": bool,
-    **dict.fromkeys(("int", "long"), int),
-    **dict.fromkeys(("float", "double"), float),
-    **dict.fromkeys(("string", "enum"), str),
-    **dict.fromkeys(("bytes", "fixed"), bytes),
-}
+from .avro_unions import BRANCH_KEY, Tags, UnionBranches
+
+LOGICAL_CLASSES: Final = {name: SCALAR_CLASSES[one.kind] for name, one in LOGICAL_TYPES.items()}
+_CLASSES: Final = {name: SCALAR_CLASSES.get(one.kind) for name, one in PRIMITIVE_TYPES.items()}
 _CONTAINERS: Final = {"array": list, "map": dict, "record": dict, "error": dict}
 
 
 class Parsed:
     """An Avro schema. `schema` is fastavro's form, with the types of its references in place."""
 
-    def __init__(self, source: Resolved) -> None:
+    def __init__(self, source: Resolved, tags: Tags | None = None) -> None:
         self.named: dict[str, Any] = {}
         """The named types, by full name."""
         try:
@@ -56,6 +46,7 @@ class Parsed:
             self.named = {}
             self.schema = fastavro.parse_schema(whole, self.named)
             self._whole = whole
+            self._unions = UnionBranches(self.schema, self.named, tags or {})
         except RecursionError:
             raise
         except Exception as error:  # fastavro raises what it meets, such as KeyError
@@ -78,6 +69,9 @@ class Parsed:
                 return library.parse(json.dumps(self._whole))
         except Exception as error:
             raise InvalidSchemaError(str(error)) from None
+
+    def data_type(self, message: str | None = None) -> DataType:
+        return type_of_avro(self.schema, self.named)
 
     def cannot_read(self, writer: Parsed) -> Iterator[str]:
         reader_schema, writer_schema = self._apache, writer._apache
@@ -137,11 +131,24 @@ class Parsed:
         """A part of the schema as a dict, or as a list for a union."""
         return self.named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
 
-    def read(self, data: bytes, start: int = 0, reader: Parsed | None = None) -> Any:
-        """The datum that begins at `start`, resolved to the reader's schema if one is given."""
-        stream = BytesIO(data)
+    def read(
+        self,
+        data: bytes,
+        start: int = 0,
+        reader: Parsed | None = None,
+        *,
+        marks_branches: bool = False,
+    ) -> Any:
+        """The datum that begins at `start`, resolved to the reader's schema if one is given.
+
+        With `marks_branches`, a dict that would fit several branches of its union names its own.
+        """
+        stream, final = BytesIO(data), reader or self
         stream.seek(start)
-        datum = fastavro.schemaless_reader(stream, self.schema, reader and reader.schema)
+        marks = marks_branches and final._unions.are_unclear
+        datum = fastavro.schemaless_reader(stream, self.schema, reader and reader.schema, marks)
+        if marks:
+            datum = final._unions.marked(final.schema, datum)
         if stream.tell() != len(data):
             raise ValueError(f"{len(data) - stream.tell()} bytes follow the Avro value")
         if reader is not None and reader._has_logical_types:
@@ -177,13 +184,35 @@ class Parsed:
 
     def write(self, datum: Any) -> bytes:
         """The payload. fastavro rounds and converts some values; see `write_exactly`."""
-        stream = BytesIO()
         try:
-            fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=True)
+            return self._write(datum)
         except (TypeError, ValueError):  # It cannot write the default of bytes or of a decimal.
-            stream, datum = BytesIO(), self._completed(self.schema, datum)
-            fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=True)
+            self._check_decimals(self.schema, datum, "value")
+            return self._write(self._completed(self.schema, datum))
+
+    def _write(self, datum: Any) -> bytes:
+        stream, chooses = BytesIO(), self._unions.are_unclear
+        if chooses:
+            datum = self._unions.chosen(self.schema, datum)
+        fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=not chooses)
         return stream.getvalue()
+
+    def _check_decimals(self, schema: Any, datum: Any, path: str) -> None:
+        """Raises ValueError for a float or an int in place of a decimal. fastavro asks for bytes."""
+        branches = [one for one in self._branches(schema) if one["type"] != "null"]
+        if len(branches) > 1:
+            branches = [one for one in branches if _may_hold(one, datum)]
+        own = branches[0] if len(branches) == 1 else {}
+        if own.get("logicalType") == "decimal" and type(datum) in (int, float):
+            raise ValueError(
+                f"{path} is the {type(datum).__name__} {datum}, but an Avro decimal needs a Decimal,"
+                f' as in Decimal("{datum}")'
+            ) from None
+        types = {field["name"]: field["type"] for field in own.get("fields", ())}
+        for name, part in datum.items() if isinstance(datum, dict) else ():
+            self._check_decimals(types.get(name, own.get("values", "null")), part, f"{path}.{name}")
+        for at, part in enumerate(datum if isinstance(datum, list | tuple) else ()):
+            self._check_decimals(own.get("items", "null"), part, f"{path}[{at}]")
 
     def write_exactly(self, datum: Any) -> bytes:
         """Raises ValueError if the datum would be read back as another."""
@@ -198,7 +227,7 @@ class Parsed:
         return payload
 
     def to_json(self, payload: bytes) -> bytes:
-        return as_json(self.read(payload))
+        return as_json(self.read(payload, marks_branches=True))
 
     def json_encoder(self, message: str | None) -> Callable[[bytes], bytes]:
         return lambda text: self.write_exactly(self._datum(self.schema, exact_json(text), "value"))
@@ -232,6 +261,11 @@ class Parsed:
             raise ValueError(f"{path} is {plain!r:.60}, not of type {wanted}") from None
 
     def _datum_of_union(self, branches: list[Any], plain: Any, path: str) -> Any:
+        if isinstance(plain, dict) and BRANCH_KEY in plain:
+            fields = {name: part for name, part in plain.items() if name != BRANCH_KEY}
+            for own in self._branches(branches):
+                if own.get("name", own["type"]) == plain[BRANCH_KEY]:
+                    return plain | self._datum(own, fields, path)
         others = [branch for branch in branches if branch != "null"]
         if len(others) == 1 and plain is not None:
             return self._datum(others[0], plain, path)
@@ -266,6 +300,8 @@ def _counterpart(written: Any, branches: list[Any]) -> Any:
 
 def _may_hold(branch: Any, datum: Any) -> bool:
     kind = _CONTAINERS.get(branch["type"]) or _CLASSES[branch["type"]]
+    if type(datum) is dict and BRANCH_KEY in datum:
+        return bool(datum[BRANCH_KEY] == branch.get("name", branch["type"]))
     if type(datum) is dict and "fields" in branch:
         return bool(datum.keys() <= {field["name"] for field in branch["fields"]})
     return type(datum) is kind or (type(datum) is str and kind is bytes)
@@ -295,10 +331,10 @@ def _losses(before: Any, after: Any, path: str = "value") -> Iterator[str]:
     """A default may fill a field, and a float of 32 bits is rounded as its schema says."""
     if isinstance(before, dict) and isinstance(after, dict):
         for name, part in before.items():
-            if name not in after:
-                yield f"{path}.{name} is not in the schema"
-            else:
+            if name in after:
                 yield from _losses(part, after[name], f"{path}.{name}")
+            elif name != BRANCH_KEY:
+                yield f"{path}.{name} is not in the schema"
     elif isinstance(before, list | tuple) and isinstance(after, list):
         for at, pair in enumerate(zip(before, after, strict=True)):
             yield from _losses(*pair, f"{path}[{at}]")

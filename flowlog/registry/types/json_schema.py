@@ -15,6 +15,8 @@ from referencing.jsonschema import DRAFT7, specification_with
 
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.schemas import Resolved
+from flowlog.schema.json_schema import type_of_json_schema
+from flowlog.schema.model import DataType
 
 from .json_schema_changes import Part, problems
 
@@ -50,6 +52,9 @@ class Parsed:
 
     def stored_text(self) -> str:
         return json.dumps(self._own, separators=(",", ":"))
+
+    def data_type(self, message: str | None = None) -> DataType:
+        return type_of_json_schema(self._own, self._root.resolver)
 
     def cannot_read(self, writer: Parsed) -> Iterator[str]:
         return problems(self._root, writer._root)

@@ -28,6 +28,8 @@ from flowlog.base.processes import python_command, run_program
 from flowlog.registry.errors import InvalidSchemaError, RegistryError
 from flowlog.registry.json_text import as_json
 from flowlog.registry.schemas import Resolved
+from flowlog.schema.model import DataType
+from flowlog.schema.protobuf import type_of_message
 
 from .protobuf_changes import file_problems
 from .protobuf_text import proto_text
@@ -104,6 +106,9 @@ class Parsed:
     def serialized(self) -> str:
         """The schema in the form of `?format=serialized`."""
         return b64encode(self._files[_OWN_NAME].SerializeToString()).decode()
+
+    def data_type(self, message: str | None = None) -> DataType:
+        return type_of_message(self.message_at([0]) if message is None else self._named(message))
 
     def cannot_read(self, writer: Parsed) -> Iterator[str]:
         return file_problems(self.file, writer.file)

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from flowlog.errors import ConfigError
+from flowlog.schema.annotations import describe, is_message
+from flowlog.schema.arrow import arrow_type
 from flowlog.streams.records import Headers
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
-from flowlog.streams.serdes.typed_json import is_dict, type_name
+from flowlog.streams.serdes.typed_json import is_dict, models_in, type_name
 
-from .cells import BINARY, TEXT, TIME, Convert, StructCell, is_text
-from .declared import builder_of, cell_of
+from .arrays import BINARY, TEXT, TIME, Convert, RecordCodec, array_codec, each, is_text
 from .flat import FlatClass, flat_class
 
 HEADERS: Final = pa.large_list(pa.struct([("key", TEXT), ("value", BINARY)]))
@@ -29,14 +31,46 @@ def is_untyped(serde: Serde[Any]) -> bool:
     return is_dict(kind) and not hasattr(kind, "__required_keys__")
 
 
+class _Declared:
+    """The codec of a declared type, and the way between its values and those that the codec takes."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._annotation, self._type = annotation, describe(annotation)
+        self.codec = array_codec(self._type, arrow_type(self._type, "frame"))
+
+    def unpacked(self, values: Sequence[Any]) -> Sequence[Any]:
+        if not is_message(self._annotation):
+            return values
+        from flowlog.schema.protobuf import message_to_plain
+
+        return each(partial(message_to_plain, self._type), values)
+
+    def built(self, items: Sequence[Any]) -> list[Any]:
+        """The values for the items of an Arrow array, checked against their type."""
+        return list(each(self._build, self.codec.plain(items)))
+
+    @cached_property
+    def _build(self) -> Convert:
+        if is_message(self._annotation):
+            from flowlog.schema.protobuf import message_from_plain
+
+            return partial(message_from_plain, self._type, self._annotation)
+        if not models_in(self._annotation):
+            return partial(msgspec.convert, type=self._annotation)
+        from pydantic import TypeAdapter
+
+        return partial(TypeAdapter(self._annotation).validate_python, by_name=True)
+
+
 class ValueColumns:
     """A class gives a column for each field. Any other type is the column `value`."""
 
     def __init__(self, serde: Serde[Any]) -> None:
         """Raises ConfigError if the type cannot be columns."""
         self._type = serde.row_type or serde.type
-        self._cell = cell = cell_of(self._type)
-        self.names = list(cell.members) if isinstance(cell, StructCell) else ["value"]
+        self._declared = _Declared(self._type)
+        codec = self._declared.codec
+        self.names = codec.type.names if isinstance(codec, RecordCodec) else ["value"]
         if taken := set(self.names).intersection(RECORD_COLUMNS):
             raise ConfigError(
                 f"{type_name(self._type)} has a field {min(taken)}, like a column of the record",
@@ -44,9 +78,9 @@ class ValueColumns:
             )
 
     def arrays(self, values: Sequence[Any]) -> dict[str, Any]:
-        """A value of None is null in every column. Raises as `Cell.array`."""
-        cell = self._cell
-        arrays = cell.arrays(values) if isinstance(cell, StructCell) else [cell.array(values)]
+        """A value of None is null in every column. Raises as `ArrayCodec.array`."""
+        codec, values = self._declared.codec, self._declared.unpacked(values)
+        arrays = codec.arrays(values) if isinstance(codec, RecordCodec) else [codec.array(values)]
         return dict(zip(self.names, arrays, strict=True))
 
     def values(self, table: Any) -> list[Any]:
@@ -59,15 +93,11 @@ class ValueColumns:
         if self._flat and (values := self._flat.values(table)) is not None:
             return values
         rows = rows_of(table)
-        if not isinstance(self._cell, StructCell):
+        if not isinstance(self._declared.codec, RecordCodec):
             rows = [row.get("value") for row in rows]
         if None in rows:
             raise ValueError("value is missing or null; to delete a key, set _deleted")
-        return list(map(self._build, self._cell.plain(rows)))
-
-    @cached_property
-    def _build(self) -> Convert:
-        return builder_of(self._type)
+        return self._declared.built(rows)
 
     @cached_property
     def _flat(self) -> FlatClass | None:
@@ -85,11 +115,11 @@ class KeyColumn:
 
     def __init__(self, serde: Serde[Any]) -> None:
         self._serde = serde
-        self._cell = cell_of(serde.type)
+        self._declared = _Declared(serde.type)
 
     def array(self, keys: Sequence[Any]) -> Any:
         """From decoded keys."""
-        return self._cell.array(keys)
+        return self._declared.codec.array(self._declared.unpacked(keys))
 
     def decoded(self, keys: Any) -> Any:
         """From a `BINARY` array."""
@@ -105,8 +135,7 @@ class KeyColumn:
 
     def keys(self, column: Any) -> list[Any]:
         """The keys in a column, checked against their type."""
-        build = self._build
-        return [None if one is None else build(one) for one in self._cell.plain(column.to_pylist())]
+        return self._declared.built(column.to_pylist())
 
     def encoded(self, column: Any) -> Any:
         """The reverse of `decoded`."""
@@ -116,10 +145,6 @@ class KeyColumn:
             return column
         encode = self._serde.encode
         return pa.array([None if one is None else encode(one) for one in self.keys(column)], BINARY)
-
-    @cached_property
-    def _build(self) -> Convert:
-        return builder_of(self._serde.type)
 
 
 def times_of(milliseconds: Any) -> Any:

@@ -13,7 +13,7 @@ from msgspec import inspect
 
 from flowlog.streams.serdes.typed_json import models_in
 
-from .cells import is_text
+from .arrays import is_text
 
 _FITS: Final = [
     (inspect.StrType(), is_text),

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import Serde
 
-from .cells import BINARY
+from .arrays import BINARY
 from .columns import (
     RECORD_COLUMNS,
     KeyColumn,

@@ -7,12 +7,6 @@ from typing import Any
 from .serde import Serde
 
 
-def is_message(value_type: Any) -> bool:
-    """Whether it is such a class."""
-    names = "DESCRIPTOR", "SerializeToString"
-    return isinstance(value_type, type) and all(hasattr(value_type, name) for name in names)
-
-
 def message_serde(kind: Any) -> Serde[Any]:
     """Without a schema id."""
     from flowlog.registry.types.protobuf import message_json

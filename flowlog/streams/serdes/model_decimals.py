@@ -8,48 +8,73 @@ decimals of that result are used, because pydantic has other rules for Python da
 from __future__ import annotations
 
 import json
+import logging
 import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
+
 from .losses import parts_of
 from .shapes import with_parts
+
+log: Final = logging.getLogger("flowlog.streams")
 
 _MAY_BE_ROUNDED: Final = re.compile(rb"[0-9.]{16}|[0-9][eE]-[0-9]{3}")
 
 
 class _Spelled(float):
     text: str
+    is_decimal = False
+    """Whether pydantic has made a `Decimal` of it."""
 
     def __str__(self) -> str:
+        self.is_decimal = True
         return self.text
 
 
 def with_exact_decimals(validate_json: Any, validate_python: Any) -> Callable[[bytes], Any]:
-    """Like `validate_json`. It takes and refuses the same records, so stored ones stay readable."""
+    """Like `validate_json`, but it raises ValueError if the model takes a number only when rounded.
+
+    The exception is a float that C or SQL has printed with 17 digits: 19.989999999999998 is 19.99.
+    """
 
     def validate(data: bytes) -> Any:
         value = validate_json(data)
         if not _MAY_BE_ROUNDED.search(data):
             return value
-        rounded: list[_Spelled] = []
-
-        def number(text: str) -> float:
-            if Decimal(repr(plain := float(text))) == Decimal(text):
-                return plain
-            rounded.append(spelled := _Spelled(plain))
-            spelled.text = text
-            return spelled
-
         try:
-            plain = json.loads(data, parse_float=number)
-            exact = validate_python(plain, strict=False) if rounded else None
-        except (ValueError, ArithmeticError):  # as 19.989999999999998 for `decimal_places=2`
-            return value
+            exact = _exact_value(validate_python, data, shortens_floats=False)
+        except ValueError as error:
+            exact = _exact_value(validate_python, data, shortens_floats=True)
+            log.warning("%s; it is read as the float that it spells", error, extra=RARELY)
         return _with_decimals_of(exact, value)
 
     return validate
+
+
+def _exact_value(validate_python: Any, data: bytes, *, shortens_floats: bool) -> Any:
+    """None if no decimal was rounded."""
+    rounded: list[_Spelled] = []
+
+    def number(text: str) -> float:
+        plain = float(text)
+        spellings = [repr(plain), f"{plain:.17g}"] if shortens_floats else [repr(plain)]
+        if Decimal(text) in map(Decimal, spellings):
+            return plain
+        rounded.append(spelled := _Spelled(plain))
+        spelled.text = text
+        return spelled
+
+    try:
+        plain = json.loads(data, parse_float=number)
+        return validate_python(plain, strict=False) if rounded else None
+    except (ValueError, ArithmeticError) as error:
+        if texts := [f"{one.text:.60}" for one in rounded if one.is_decimal]:
+            numbers = " or ".join(texts[:3])
+            raise ValueError(f"the model accepts {numbers} only if it is rounded") from error
+        return None
 
 
 def _with_decimals_of(exact: Any, value: Any) -> Any:

@@ -9,10 +9,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
+from flowlog.schema.annotations import is_message
 from flowlog.streams.records import Windowed
 
 from .first_keys import with_first_spelling
-from .messages import is_message, message_serde
+from .messages import message_serde
 from .round_trip import checked_keys
 from .serde import BYTES, FLOAT, INT, STR, Serde
 from .text_keys import text_serde

@@ -18,6 +18,8 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
+from flowlog.schema.class_fields import writes_aliases
+from flowlog.schema.model import DataType
 
 from .serde import Serde
 
@@ -63,6 +65,15 @@ def json_serde(value_type: Any) -> Serde[Any]:
         needs_check=True,
         is_immutable=_is_immutable(value_type),
     )
+
+
+def described_decoder(described: DataType) -> Callable[[bytes], Any]:
+    """Reads the JSON of a type without its classes; see `stand_ins`."""
+    from flowlog.schema.stand_ins import annotation_of, read_spelled
+
+    from .numbers import json_decoder
+
+    return json_decoder(annotation_of(described), dec_hook=read_spelled)
 
 
 def strict_form(decode: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
@@ -111,13 +122,6 @@ def _is_immutable(value_type: Any, *around: Any) -> bool:
 def models_in(value_type: Any) -> list[Any]:
     """The pydantic models and dataclasses within a type."""
     return [one for one in types_in(value_type) if hasattr(one, "__pydantic_validator__")]
-
-
-def writes_aliases(models: list[Any]) -> bool:
-    """Aliases are written, unless one of them would not be read back."""
-    declared = (getattr(one, "model_fields", None) or one.__pydantic_fields__ for one in models)
-    fields = [field for by_name in declared for field in by_name.values()]
-    return all(field.serialization_alias == field.validation_alias for field in fields)
 
 
 def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:

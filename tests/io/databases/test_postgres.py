@@ -360,6 +360,24 @@ def test_a_snapshot_sees_transactions_across_the_wrap_of_their_ids():
     assert [xid for xid in (2**32 - 2, 2**32 - 1, 3, 4, 5, 6) if seen(xid)] == [2**32 - 2, 4]
 
 
+@servers
+def test_the_source_states_what_its_table_adds_to_the_class(pg):
+    @dataclass
+    class Sale:
+        id: int
+        prices: list[Decimal]
+        at: datetime
+
+    pg.sql("CREATE TABLE t (id numeric PRIMARY KEY, prices numeric(9,2)[], at timestamp)")
+    pg.sql("INSERT INTO t VALUES (1, '{}', 'epoch'), (1.5, '{}', 'epoch')")
+    with closing(Reader(pg, Sale)) as reader:
+        key, prices, at = (one.type for one in reader.source.data_type().fields)
+        reader.copy()
+    assert (key.kind, prices.items[0].scale, at.has_zone) == ("int", 2, False)
+    assert reader.records == [(1, Sale(1, [], datetime(1970, 1, 1)))]
+    assert [str(bad.error) for bad in reader.bad_rows] == ["column 'id': 1.5 is not a whole number"]
+
+
 def test_the_key_has_the_type_of_its_fields():
     def key_type(value, **options):
         return fl.io.postgres("postgresql://db/shop", table="t", value=value, **options).info.key

@@ -5,7 +5,7 @@ import random
 import sqlite3
 import traceback
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, time
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import TypedDict
@@ -162,6 +162,11 @@ def test_a_refused_row_stores_nothing(db, case):
         ("numeric(5,2)", float, 1.5, 0.1 + 0.2),
         ("numeric(5)", Decimal, Decimal("1E+2"), Decimal("0.5")),
         ("timestamp(3)", datetime, NOON.replace(microsecond=1000), NOON),
+        ("real", float, 0.1, 0.1 + 0.2),
+        ("real", float, 3.4028235e38, 1e39),
+        ("numeric(5,2)[]", list[Decimal], [Decimal("1.5")], [Decimal("1.505")]),
+        ("interval(0)", timedelta, timedelta(-1, 5), timedelta(0, 0, 1)),
+        ("timetz", time, NOON.timetz(), NOON.time()),
         ("time", time, NOON.time(), NOON.timetz()),
         ("jsonb", list[str], ["a"], ["\0"]),
     ],
@@ -169,6 +174,11 @@ def test_a_refused_row_stores_nothing(db, case):
 )
 def test_postgres_rounds_and_cuts_nothing(pg, case):
     _refuses(pg, *case)
+
+
+def test_a_numeric_column_of_sqlite_takes_the_decimals_that_it_keeps(lite):
+    _refuses(lite, "decimal(20,2)", Decimal, Decimal("9.50"), Decimal("90071992547409.93"))
+    assert lite.sql("SELECT max(value) FROM t") == [(9.5,)]
 
 
 def test_sqlite_does_not_turn_nan_into_null(lite):

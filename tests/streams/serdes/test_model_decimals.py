@@ -56,7 +56,14 @@ def test_a_validator_gets_all_digits_and_other_fields_get_floats():
     assert [(type(one), one) for one in (bill.ratio, bill.more[0])] == [(float, float(LONG))] * 2
 
 
-def test_the_model_takes_and_refuses_the_same_records_as_without_exact_numbers():
-    assert BILL.decode(b'{"short": 19.989999999999998}').short == Decimal("19.99")
+def test_a_number_that_the_model_takes_only_when_rounded_is_never_rounded_silently(caplog):
+    with pytest.raises(ValueError, match=r"accepts 90071992547409\.931 only if it is rounded"):
+        BILL.decode(b'{"short": 90071992547409.931}')
+    bill = BILL.decode(b'{"short": 19.989999999999998, "cents": %s}' % LONG.encode())
+    assert (bill.short, bill.cents) == (Decimal("19.99"), Decimal(LONG) * 100)
+    assert "19.989999999999998" in caplog.text
+
+
+def test_the_model_refuses_the_same_records_as_without_exact_numbers():
     with pytest.raises(pydantic.ValidationError, match="valid datetime"):
         BILL.decode(f'{{"lines": [{{"unitPrice": {LONG}, "at": 5}}]}}'.encode())

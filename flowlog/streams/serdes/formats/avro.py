@@ -11,13 +11,16 @@ from flowlog.errors import ConfigError
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.schemas import HEAD_BYTES, Resolved, Schema, id_in
 from flowlog.registry.types.avro import Parsed
+from flowlog.registry.types.avro_unions import Tags
+from flowlog.schema.annotations import describe
+from flowlog.schema.avro import Scale, avro_schema
+from flowlog.schema.model import DataType
 from flowlog.streams.serdes.exact import atoms_of, proof_for
 from flowlog.streams.serdes.typed_json import type_name, types_in
 
-from .avro_schema import schema_of
 from .binding import Codec, Place, Registration
-from .classes import Scale, dumper, loader, with_defaults
 from .link import AnyRegistry, Cached, writer_schema
+from .plain_values import dumper, loader, with_defaults
 from .whole_keys import lacking, whole_keys
 
 
@@ -36,7 +39,9 @@ class Avro:
                 )
         self._kind = kind
         self._is_derived = text is None
-        self._text = text or json.dumps(schema_of(kind, scale), separators=(",", ":"))
+        self._text = text or json.dumps(
+            avro_schema(describe(kind), type_name(kind), scale), separators=(",", ":")
+        )
         self._registration = registration
         try:
             _ = self._own
@@ -48,7 +53,10 @@ class Avro:
 
     @cached_property
     def _own(self) -> Parsed:
-        return Parsed(Resolved(self._text))
+        return Parsed(Resolved(self._text), _tags_of(describe(self._kind)))
+
+    def schema_type(self) -> DataType:
+        return self._own.data_type()
 
     @cached_property
     def _write(self) -> Callable[[Any], bytes]:
@@ -84,4 +92,17 @@ class Avro:
             for name in reader.left_out(writer) if reader else ():
                 raise lacking(name)
             load = whole_keys(self._kind, load)
-        return lambda data: load(writer.read(data, HEAD_BYTES, reader))
+        # Only a plain dict has room for the name of its branch.
+        marks = any(one.kind == "json" for one in describe(self._kind).walk())
+        return lambda data: load(writer.read(data, HEAD_BYTES, reader, marks_branches=marks))
+
+
+def _tags_of(described: DataType) -> Tags:
+    return {
+        record.name: {
+            one.stored_name: (*one.type.symbols, None) for one in record.fields if one.type.symbols
+        }
+        | ({record.tag[0]: record.tag[1:]} if record.tag else {})
+        for record in described.walk()
+        if record.kind == "record"
+    }

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.registry.schemas import Schema, head_of
+from flowlog.schema.model import DataType
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import Converted, Serde
 from flowlog.streams.serdes.typed_json import type_name
@@ -48,11 +49,17 @@ class TopicFormat(Serde[T]):
 
 
 def topic_format(
-    title: str, kind: Any, codec: Callable[[Place], Codec], inside: Serde[Any] | None = None
+    title: str,
+    kind: Any,
+    codec: Callable[[Place], Codec],
+    inside: Serde[Any] | None = None,
+    *,
+    schema_type: DataType | None = None,
 ) -> TopicFormat[Any]:
     """Raises ConfigError if `inside` is not given and the type has no plain serde."""
     inside = inside or serde_for(kind)
     own = {one.name: getattr(inside, one.name) for one in fields(Serde)}
+    own["schema_type"] = schema_type
     return TopicFormat(**own, title=title, inside=inside, codec=codec)
 
 
@@ -112,6 +119,7 @@ def _converted(
         codec.decode,
         needs_check=plain.needs_check,
         is_immutable=plain.is_immutable,
+        schema_type=given.schema_type,
         plain=plain,
         to_plain=to_plain if rewrites else None,
         in_table=in_table,

@@ -5,7 +5,6 @@ With `schemas.enable`, the JSON is {"schema": ..., "payload": ...}. An event has
 
 from __future__ import annotations
 
-import typing
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -14,12 +13,15 @@ import msgspec
 
 from flowlog.registry.json_text import exact_json
 from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
+from flowlog.schema.annotations import describe
+from flowlog.schema.model import ANY_JSON
 from flowlog.streams.serdes.typed_json import json_serde
 
 from .binding import Codec, Place
-from .classes import columns_of, loader
-from .debezium_columns import Column, Columns, field_kind
+from .debezium_columns import Column, Columns
 from .link import AnyRegistry, Cached, writer_schema
+from .plain_values import loader
+from .whole_keys import read_fields
 
 Schemas = Mapping[str, Column]
 """The columns' schemas, by name."""
@@ -37,7 +39,7 @@ _key_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
     """For values. A delete is read as None."""
     plain, load, read = json_serde(kind), loader(kind), _reader(place, "after")
-    kinds = {name: field_kind(hint) for name, hint in columns_of(kind).items()}
+    kinds = read_fields(describe(kind))
     takes_all = not kinds or getattr(kind, "model_config", {}).get("extra") == "allow"
 
     def decode(data: bytes) -> Any:
@@ -54,7 +56,7 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
             raise ValueError('it is not a change event of Debezium: it lacks "op" or "after"')
         return load(
             {
-                name: columns.convert(name, value, kinds.get(name, Any), schemas.get(name, {}))
+                name: columns.convert(name, value, kinds.get(name, ANY_JSON), schemas.get(name, {}))
                 for name, value in row.items()
                 if takes_all or name in kinds
             }
@@ -66,7 +68,7 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
 def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -> Codec:
     """For keys: the value of one column, or a tuple of several."""
     is_tuple, load, read = len(names) > 1, loader(kind), _reader(place, None)
-    kinds = [field_kind(one) for one in (typing.get_args(kind) if is_tuple else [kind])]
+    kinds = describe(kind).items if is_tuple else [describe(kind)]
 
     def encode(key: Any) -> bytes:
         return _key_json(dict(zip(names, key if is_tuple else [key], strict=True)))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import typing
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -13,9 +12,9 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from flowlog.schema.avro import Scale, scale_of
+from flowlog.schema.model import ANY_JSON, SCALAR_CLASSES, DataType
 from flowlog.streams.serdes.typed_json import is_dict, json_serde, types_in
-
-from .classes import Scale, bare, branches_of, fields_of, scale_of
 
 Unit = Literal["ms", "us", "ns"]
 Column = Mapping[str, Any]
@@ -50,11 +49,11 @@ class Columns:
     time_unit: Unit | Mapping[str, Unit] | None = None
     decimal_mode: Literal["precise", "string"] = "precise"
 
-    def convert(self, name: str, value: Any, kind: Any, column: Column) -> Any:
-        """`kind` is from `field_kind`. Raises ValueError unless the result is sure to be exact."""
+    def convert(self, name: str, value: Any, declared: DataType, column: Column) -> Any:
+        """Raises ValueError unless the result is sure to be exact."""
         try:
             if value not in _PLACEHOLDERS:
-                value = self._convert(name, value, kind, column)
+                value = self._convert(name, value, declared, column)
         except (ValueError, ArithmeticError) as error:
             raise ValueError(f"column {name}: {error}") from None
         if value in _PLACEHOLDERS:
@@ -64,13 +63,14 @@ class Columns:
             )
         return value
 
-    def _convert(self, name: str, value: Any, kind: Any, column: Column) -> Any:
+    def _convert(self, name: str, value: Any, declared: DataType, column: Column) -> Any:
         meaning = column.get("name", "").rpartition(".")[2]
         if isinstance(value, list):
-            item = field_kind((typing.get_args(kind) or (Any,))[0])
+            item = declared.items[0] if declared.kind in ("list", "set", "tuple") else ANY_JSON
             return [self.convert(name, one, item, column.get("items", {})) for one in value]
         if value is None:
             return None
+        kind: Any = SCALAR_CLASSES.get(declared.kind) or declared.cls or Any
         has_scale = isinstance(self.scale, Mapping) and name in self.scale
         is_decimal = (
             has_scale or meaning.endswith("Decimal") or column.get("logicalType") == "decimal"
@@ -86,8 +86,10 @@ class Columns:
         if isinstance(value, str):
             if kind is bytes:
                 return b64decode(value, validate=True)
-            if (typing.get_origin(kind) or kind) in (dict, list) or fields_of(kind):
-                return _json_reader(kind)(value.encode())  # A JSON column comes as text.
+            if declared.kind in ("map", "list", "record", "reference"):
+                return _json_reader(declared.annotation)(
+                    value.encode()
+                )  # A JSON column comes as text.
         if isinstance(value, dict) and is_dict(kind) and column.get("type") != "record":
             return {n: float(one) if type(one) is Decimal else one for n, one in value.items()}
         return value
@@ -145,12 +147,6 @@ class Columns:
             f'the record does not say the unit of {number}; add time_unit={{"{name}": "us"}}, or "ms"'
             " for a column with at most three digits after the seconds"
         )
-
-
-def field_kind(hint: Any) -> Any:
-    """A field's type, without `| None`."""
-    kinds = [bare(one) for one in branches_of(hint) if one is not type(None)]
-    return kinds[0] if len(kinds) == 1 else Any
 
 
 @cache

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -14,26 +14,25 @@ from msgspec.msgpack import Decoder, Encoder
 
 from flowlog.errors import ConfigError
 from flowlog.registry.types import require_library
-from flowlog.streams.serdes.messages import is_message
+from flowlog.schema.annotations import describe, is_message
+from flowlog.schema.avro import Scale
+from flowlog.schema.model import DECIMAL_PRECISION, DataType
 from flowlog.streams.serdes.numbers import plain_number
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.serdes.typed_json import is_dict, json_serde, models_in, type_name, types_in
+from flowlog.streams.serdes.typed_json import (
+    field_types,
+    is_dict,
+    json_serde,
+    models_in,
+    type_name,
+)
 
 from .binding import Codec, Registration, topic_format
-from .classes import (
-    Scale,
-    check_names,
-    check_scale,
-    columns_of,
-    dumper,
-    fields_of,
-    loader,
-    with_defaults,
-)
 from .debezium import key_codec, row_codec
 from .debezium_columns import NANOSECONDS, Columns, Unit
-from .whole_keys import whole_keys
+from .plain_values import dumper, loader, with_defaults
+from .whole_keys import read_fields, whole_keys
 
 T = TypeVar("T")
 
@@ -96,16 +95,15 @@ def avro(
     """
     require_library("AVRO", "fl.avro")
     from .avro import Avro
-    from .avro_schema import PRECISION
 
     serde_for(kind)
-    check_scale(scale, PRECISION)
-    names = {field.name for one in types_in(kind) for field in fields_of(one) or ()}
-    check_names(kind, names, scale=scale)
+    _check_scale(scale, DECIMAL_PRECISION)
+    names = {name for one in describe(kind).walk() for name in _field_names(one)}
+    _check_names(kind, names, scale=scale)
     if schema is not None and scale is not None:
         raise ConfigError("scale= is for a derived schema", hint="schema= has its own scales")
     own = Avro(kind, _text(schema), scale, Registration(subject, register))
-    return topic_format("avro", kind, own.codec)
+    return topic_format("avro", kind, own.codec, schema_type=own.schema_type())
 
 
 def protobuf(kind: type[T], *, subject: str | None = None, register: bool = True) -> Serde[T]:
@@ -136,12 +134,12 @@ def json_schema(
     It needs `pip install '.[jsonschema]'` in flowlog's checkout. The options are those of `fl.avro`.
     """
     require_library("JSON", "fl.json_schema")
-    from .json_schema import codec, schema_text
+    from .json_schema import checked_schema, codec
 
     json_serde(kind)
-    text, registration = schema_text(kind, _text(schema)), Registration(subject, register)
-    own = partial(codec, kind, text, schema is None, registration)
-    return topic_format("json-schema", kind, own)
+    text, schema_type = checked_schema(kind, _text(schema))
+    own = partial(codec, kind, text, schema is None, Registration(subject, register))
+    return topic_format("json-schema", kind, own, schema_type=schema_type)
 
 
 def debezium(
@@ -160,11 +158,11 @@ def debezium(
         time_unit: "ms", "us" or "ns", or one by column. A timestamp's is found by its size unless given.
         decimal_mode: the connector's `decimal.handling.mode`.
     """
-    if fields_of(kind) is None and not is_dict(kind):
+    if not _is_row(describe(kind)) and not is_dict(kind):
         raise ConfigError(
             f"{type_name(kind)} is not a row", hint="use a class with fields, or dict"
         )
-    check_names(kind, columns_of(kind), scale=scale, time_unit=time_unit)
+    _check_names(kind, read_fields(describe(kind)), scale=scale, time_unit=time_unit)
     columns = _columns(scale, time_unit, decimal_mode)
     return topic_format("debezium", kind, partial(row_codec, kind, columns))
 
@@ -189,9 +187,18 @@ def debezium_key(
             f"the columns {names} do not fit {type_name(kind)}",
             hint='as in fl.debezium_key(["shop", "id"], tuple[str, int])',
         )
-    check_names(kind, names, scale=scale, time_unit=time_unit)
+    _check_names(kind, names, scale=scale, time_unit=time_unit)
     columns = _columns(scale, time_unit, decimal_mode)
     return topic_format("debezium", kind, partial(key_codec, names, kind, columns))
+
+
+def _field_names(record: DataType) -> set[str]:
+    """The names that `scale=` may have."""
+    return {one.stored_name for one in record.fields} | field_types(record.cls).keys()
+
+
+def _is_row(described: DataType) -> bool:
+    return described.kind == "record" and described.form == "object"
 
 
 def _to_json(value: Any) -> bytes:
@@ -200,7 +207,7 @@ def _to_json(value: Any) -> bytes:
 
 
 def _columns(scale: Scale | None, time_unit: Any, decimal_mode: Any) -> Columns:
-    check_scale(scale, _DECIMAL_DIGITS_MAX)
+    _check_scale(scale, _DECIMAL_DIGITS_MAX)
     units = time_unit.values() if isinstance(time_unit, Mapping) else [time_unit or "ms"]
     if not all(unit in NANOSECONDS for unit in units):
         raise ConfigError(f"time_unit={time_unit!r}", hint='"ms", "us" or "ns"')
@@ -215,3 +222,19 @@ def _text(schema: str | Mapping[str, Any] | None) -> str | None:
     with suppress(TypeError):
         return json.dumps(schema)
     raise ConfigError("schema= is JSON, as text or as a dict", hint="for a file: path.read_text()")
+
+
+def _check_scale(scale: Scale | None, most: int) -> None:
+    """Raises ConfigError for a scale beyond `most`."""
+    given = scale.values() if isinstance(scale, Mapping) else [] if scale is None else [scale]
+    if not all(type(one) is int and 0 <= one <= most for one in given):
+        raise ConfigError(f"scale={scale!r}", hint='as in scale=2, or scale={"total": 2}')
+
+
+def _check_names(kind: Any, names: Collection[str], **options: Any) -> None:
+    """Raises ConfigError if an option that is given by field has a name that is not among these."""
+    for option, given in options.items():
+        if isinstance(given, Mapping) and (unknown := given.keys() - names):
+            raise ConfigError(
+                f"{option}= names {min(unknown)!r}, and {type_name(kind)} has no such field"
+            )

@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-import typing
-from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from collections.abc import Callable, Mapping
 from itertools import cycle
-from typing import Any
+from typing import Any, Final
 
-from flowlog.streams.serdes.typed_json import field_types, types_in
+from flowlog.schema.annotations import describe
+from flowlog.schema.class_fields import pydantic_fields
+from flowlog.schema.model import ANY_JSON, DataType
 
-from .classes import bare, branches_of, columns_of, fields_of
+_PLAIN_DICT: Final = describe(dict)
 
 
 def whole_keys(
     kind: Any, decode: Callable[[Any], Any], parse: Callable[[Any], Any] = lambda parts: parts
 ) -> Callable[[Any], Any]:
     """`decode`, raising ValueError if it leaves a field out. `parse` gives its input as dicts and lists."""
-    if all(fields_of(_class_of(one)) is None for one in types_in(kind)):
+    described = describe(kind)
+    records = {one.name: one for one in described.walk() if one.kind == "record"}
+    if not records:
         return decode
 
     def decode_whole(data: Any) -> Any:
         key = decode(data)
-        for name in _left_out(kind, parse(data)):
+        for name in _left_out(described, parse(data), records):
             raise lacking(name)
         return key
 
@@ -37,53 +39,57 @@ def lacking(name: object) -> ValueError:
     )
 
 
-def _left_out(hint: Any, datum: Any) -> list[Any]:
+def read_fields(record: DataType) -> dict[str, DataType]:
+    """The types of a record's fields, under each name that they are read by."""
+    types = {record.tag[0]: DataType("json", symbols=record.tag[1:])} if record.tag else {}
+    types |= {name: one.type for one in record.fields for name in one.read_names}
+    for info in (pydantic_fields(record.cls) or {}).values():
+        for alias in getattr(info.validation_alias, "choices", [info.validation_alias]):
+            if len(path := getattr(alias, "path", [])) > 1:
+                types[path[0]] = _PLAIN_DICT
+    return types
+
+
+def _left_out(described: DataType, datum: Any, records: Mapping[str, DataType]) -> list[Any]:
     """The fields of the datum that the type drops. Of a union, the branch that keeps the most counts."""
     if not isinstance(datum, dict | list):
         return []
-    found = (_left_out_by(bare(one), datum) for one in branches_of(hint))
+    branches = described.items if described.kind == "union" else [described]
+    found = (_left_out_by(one, datum, records) for one in branches)
     return min((one for one in found if one is not None), key=len, default=[])
 
 
-def _left_out_by(kind: Any, datum: Any) -> list[Any] | None:
-    """For one branch. None if the datum is of another."""
-    own, is_array = _class_of(kind), isinstance(datum, list)
-    parts, types = dict(enumerate(datum)) if is_array else datum, _columns(own)
-    if types is None:
-        if not (isinstance(own, type) and issubclass(own, Sequence if is_array else Mapping)):
-            return None
-        items = [one for one in typing.get_args(kind) if one is not ...] or [Any]
-        types = dict(zip(parts, cycle(items if is_array else items[-1:])))
-    elif getattr(own, "__pydantic_root_model__", False):
-        return _left_out(types["root"], datum)
-    elif is_array:
-        if not (hasattr(own, "_fields") or hasattr(own, "__struct_config__")):
-            return None
-        types = dict(enumerate(types.values()))
-    elif getattr(own, "model_config", {}).get("extra") == "allow":
-        types = dict.fromkeys(parts, Any) | types
+def _left_out_by(branch: DataType, datum: Any, records: Mapping[str, DataType]) -> list[Any] | None:
+    """None if the datum is of another branch."""
+    branch = records[branch.name] if branch.kind == "reference" else branch
+    if branch.form == "root":
+        return _left_out(branch.fields[0].type, datum, records)
+    parts = dict(enumerate(datum)) if isinstance(datum, list) else datum
+    if (types := _part_types(branch, datum)) is None:
+        return None
     found: list[Any] = []
     for name, part in parts.items():
-        if typing.get_origin(types.get(name)) is typing.Literal and part not in _values(
-            types[name]
-        ):
+        if (own := types.get(name)) is None:
+            found.append(name)
+        elif own.symbols and not own.name and part not in (*own.symbols, None):  # a tag
             return None
-        found += _left_out(types[name], part) if name in types else [name]
+        else:
+            found += _left_out(own, part, records)
     return found
 
 
-def _values(literal: Any) -> list[Any]:
-    return [getattr(one, "value", one) for one in typing.get_args(literal)]
-
-
-def _class_of(kind: Any) -> Any:
-    return typing.get_origin(kind) or kind
-
-
-@cache
-def _columns(kind: Any) -> dict[Any, Any] | None:
-    """None unless it is a class with fields. Computed ones are written, but tell no keys apart."""
-    if fields_of(kind) is None:
-        return field_types(kind) if hasattr(kind, "_fields") else None  # a NamedTuple
-    computed = getattr(kind, "model_computed_fields", {})
-    return columns_of(kind) | {one.alias or name: Any for name, one in computed.items()}
+def _part_types(branch: DataType, datum: Any) -> Mapping[Any, DataType] | None:
+    match branch.kind, datum:
+        case "list" | "tuple", list():
+            return dict(zip(range(len(datum)), cycle(branch.items)))
+        case "map", dict():
+            return dict.fromkeys(datum, branch.items[1])
+        case "record", list() if branch.form == "array":
+            return dict(enumerate(read_fields(branch).values()))
+        case "record", dict():
+            # Computed fields are written, but tell no keys apart.
+            computed = getattr(branch.cls, "model_computed_fields", {})
+            is_open = getattr(branch.cls, "model_config", {}).get("extra") == "allow"
+            others = datum if is_open else [one.alias or name for name, one in computed.items()]
+            return dict.fromkeys(others, ANY_JSON) | read_fields(branch)
+    return None

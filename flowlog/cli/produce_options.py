@@ -1,0 +1,63 @@
+"""The options of `flowlog produce` for files of rows. This module is quick to import."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
+
+import click
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+SCHEMA_HINT: Final = (
+    "a column's type comes from its cells; give the schema's, as in --column id=text"
+)
+
+ROW_FORMATS: Final = ("csv", "json", "parquet")
+COLUMN_KINDS: Final = ("text", "number", "bool", "date", "datetime", "time", "json")
+_OPTIONS: Final[dict[str, dict[str, Any]]] = {
+    "key-column": {
+        "metavar": "NAME",
+        "help": "With csv, json or parquet: the column whose text is the key.",
+    },
+    "column": {
+        "multiple": True,
+        "metavar": "NAME=TYPE",
+        "help": f"With csv: a column's type: {', '.join(COLUMN_KINDS)}. The name * is all others.",
+    },
+    "separator": {"metavar": "CHAR", "help": "With csv, unless the file shows it; \\t is a tab."},
+    "decimal": {"metavar": ".|,", "help": "With csv: the decimal mark, unless a column shows it."},
+    "dates": {
+        "metavar": "FORM",
+        "help": "With csv: day-first, month-first, year-first, or as in %d/%m/%y.",
+    },
+    "tz": {"metavar": "ZONE", "help": "With csv: the zone of times without one: Europe/Berlin."},
+    "header-line": {
+        "type": click.IntRange(min=1),
+        "metavar": "N",
+        "help": "With csv: the header's line.",
+    },
+    "no-header": {"is_flag": True, "help": "With csv: the first line is data."},
+    "names": {"metavar": "A,B", "help": "With csv: the columns of a file without a header."},
+    "skip-bad-rows": {
+        "is_flag": True,
+        "help": "With csv, json or parquet: leave out bad rows, with a warning each.",
+    },
+}
+
+
+def row_options(command: F) -> F:
+    """Adds the options that `CheckedRows` takes as `given`."""
+    for name, settings in reversed(_OPTIONS.items()):
+        command = click.option(f"--{name}", **settings)(command)
+    return command
+
+
+def check_row_options(given: Mapping[str, Any], form: str, key: str | None) -> None:
+    """Raises UsageError for an option that does not fit the format or the key."""
+    for name in _OPTIONS:
+        forms = ROW_FORMATS if name in ("key-column", "skip-bad-rows") else ("csv",)
+        if given[name.replace("-", "_")] and form not in forms:
+            raise click.UsageError(f"--{name} needs --format {' or '.join(forms)}")
+    if key is not None and given["key_column"] is not None:
+        raise click.UsageError("-k and --key-column are mutually exclusive")

@@ -1,0 +1,205 @@
+"""From the cells of a CSV file to JSON objects, a column at a time.
+
+Most cells are spelled as JSON spells them, and are copied. `TextReader` reads each different one of the rest.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, lru_cache, partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from flowlog.base.logs import shortened
+from flowlog.schema import spellings
+from flowlog.schema.model import DataField
+from flowlog.schema.spellings import ANY, DATE_ORDERS, MISSING, PLAIN, PlainForm
+from flowlog.schema.text_reading import Option, TextReader, TwoMeaningsError
+
+from .csv_table import CsvBlock, CsvError, CsvTable
+from .file_rows import RowBlock, RowErrors
+from .json_rows import is_json
+
+EVIDENCE_ROWS: Final = 100_000
+"""So many rows are searched for cells that show a column's convention."""
+_SHOWN_CHARACTERS: Final = 60
+_ALIKE_DIGITS: Final = str.maketrans("23456789", "11111111")
+"""Numbers that differ only in these digits fit the same conventions."""
+_REMEMBERED_DATES: Final = 4096
+
+
+class CsvColumn(NamedTuple):
+    """A column that is read.
+
+    kind: a `DataType.column_kind`, or "number", which keeps the digits as they are.
+    if_empty: the JSON of an empty cell; None leaves out the field.
+    """
+
+    at: int
+    field: str
+    kind: str
+    if_empty: str | None
+
+
+def declared_column(at: int, field: DataField) -> CsvColumn:
+    """The column for a field of a class. A field without a type gets the text."""
+    kind: str = "text" if field.type.annotation is Any else field.type.column_kind
+    if kind == "float" and field.type.kind == "union":
+        kind = "number"
+    if not field.type.is_optional and not field.is_required:
+        return CsvColumn(at, field.stored_name, kind, None)
+    is_text = kind in ("text", "bytes") and not field.type.is_optional
+    return CsvColumn(at, field.stored_name, kind, '""' if is_text else "null")
+
+
+def named_columns(table: CsvTable, kinds: Mapping[int, str]) -> list[CsvColumn]:
+    """All columns, by their names in the header. They are text unless `kinds` has their place.
+
+    Raises:
+        CsvError: two have one name.
+    """
+    columns = []
+    for at, name in enumerate(table.names):
+        kind = kinds.get(at, "text")
+        if_empty = None if not name else '""' if kind == "text" else "null"
+        columns.append(CsvColumn(at, name or f"column_{at + 1}", kind, if_empty))
+    for name, count in Counter(one.field for one in columns).items():
+        if count > 1:
+            raise CsvError(f"{table.name} has {count} columns named {name!r}", hint="rename one")
+    return columns
+
+
+def shown_cell(table: CsvTable, at: int, text: str) -> str:
+    """A cell and its column, for a message."""
+    return f"{shortened(text, _SHOWN_CHARACTERS)!r} in column {table.names[at] or at + 1!r}"
+
+
+class CsvConverter:
+    """Converts the blocks of one table."""
+
+    def __init__(self, table: CsvTable, columns: Sequence[CsvColumn]) -> None:
+        self._table = table
+        self._writers = [_CellWriter(table, one, not at) for at, one in enumerate(columns)]
+
+    def rows(self, block: CsvBlock) -> RowBlock:
+        """Its `to_json` raises CsvError for a cell with two meanings."""
+        to_json = partial(self._to_json, block)
+        return RowBlock(block.lines, block.raws, to_json, lambda at: block.columns[at].texts())
+
+    def warnings(self) -> Iterator[str]:
+        """What was assumed so far."""
+        for writer in self._writers:
+            if text := writer.reader.short_year:
+                yield (
+                    f"{shown_cell(self._table, writer.column.at, text)} has no century; such years"
+                    " are read as 1969 to 2068"
+                )
+
+    def _to_json(self, block: CsvBlock) -> tuple[list[bytes], RowErrors]:
+        errors: RowErrors = {at: ValueError(problem) for at, problem in block.problems.items()}
+        if not self._writers:
+            return [b"{}"] * len(block.lines), errors
+        pieces = [piece for writer in self._writers for piece in writer.pieces(block, errors)]
+        values = block.columns[0].join(["{", *pieces, "}"])
+        if self._writers[0].column.if_empty is None:
+            values = [b"{" + one[2:] if one.startswith(b"{,") else one for one in values]
+        return values, errors
+
+
+class _CellWriter:
+    """Writes the cells of one column as members of JSON objects."""
+
+    def __init__(self, table: CsvTable, column: CsvColumn, is_first: bool) -> None:
+        self.column = column
+        self._table = table
+        self._start = f"{'' if is_first else ','}{_json(column.field)}:"
+        # Where commas separate the cells, a number without quotes has a decimal point.
+        has_commas = table.separator == "," and len(table.names) > 1
+        self.reader = TextReader(table.options, cache(self._fitting), prefers_point=has_commas)
+        self._write: Callable[[str], str | None] = self._cell_json
+        if column.kind == "date":
+            self._write = lru_cache(_REMEMBERED_DATES)(self._cell_json)
+
+    def pieces(self, block: CsvBlock, errors: RowErrors) -> list[Any]:
+        """See `TextColumn.pieces`. It adds the bad rows to `errors`."""
+        cells, form = block.columns[self.column.at], self._plain_form()
+        members, problems = {}, {}
+        for text in cells.unmatched(form.pattern):
+            try:
+                value = self._write(text)
+                members[text] = "" if value is None else self._start + value
+            except ValueError as error:
+                problems[text] = f"{shown_cell(self._table, self.column.at, text)} {error}"
+            except TwoMeaningsError as error:
+                place = f"{self._table.name}, line {block.line_of(self.column.at, text)}"
+                cell = shown_cell(self._table, self.column.at, text)
+                raise CsvError(f"{place}: {cell} {error}", hint=error.hint) from None
+        for at, text in enumerate(cells.texts() if problems else ()):
+            if text in problems:
+                errors.setdefault(at, ValueError(problems[text]))
+        return cells.pieces(self._start, form, members)
+
+    def _plain_form(self) -> PlainForm:
+        kind, options = self.column.kind, self._table.options
+        if kind in ("number", "float", "decimal"):
+            form = number_form(self._table, self.reader.mark)
+            return form._replace(quote='"') if kind == "decimal" else form
+        if kind in ("date", "datetime") and options.date_format:
+            return spellings.NO_FORM
+        return PLAIN.get("aware" if kind == "datetime" and options.tz else kind, spellings.NO_FORM)
+
+    def _cell_json(self, text: str) -> str | None:
+        kind, reader = self.column.kind, self.reader
+        if kind in ("text", "bytes"):
+            return _json(text) if text else self.column.if_empty
+        if text.strip() in MISSING:
+            return self.column.if_empty
+        match kind:
+            case "int":
+                return str(spellings.int_of(reader.number(text)))
+            case "float":
+                return spellings.not_finite(text) or repr(spellings.float_of(reader.number(text)))
+            case "number":
+                return spellings.not_finite(text) or reader.number(text)
+            case "decimal":
+                return _json(reader.number(text))
+            case "bool":
+                return _json(spellings.boolean_of(text))
+            case "date":
+                return _json(reader.day(text))
+            case "datetime":
+                return _json(reader.moment(text))
+            case "time":
+                return _json(spellings.time_of(text))
+            case "uuid":
+                return _json(text.strip())
+            case "duration" if (span := spellings.duration_of(text)) is not None:
+                return _json(span)
+        # A list or a class is JSON in its cell. Other text is left for the field's type to judge.
+        return text.strip() if is_json(text.encode()) else _json(text)
+
+    def _fitting(self, option: Option) -> set[str]:
+        """A second reading of the file, so that no value depends on where a worker has restarted."""
+        is_date = option == "dates"
+        readings_of = spellings.date_readings if is_date else spellings.number_readings
+        fitting, left = set(DATE_ORDERS if is_date else ".,"), EVIDENCE_ROWS
+        for block in self._table.blocks():
+            texts = set(block.columns[self.column.at].texts()[:left])
+            for text in texts if is_date else {one.translate(_ALIKE_DIGITS) for one in texts}:
+                if (readings := readings_of(text)) and ANY not in readings:
+                    fitting &= readings.keys()
+            if (left := left - len(block.lines)) <= 0:
+                break
+        return fitting
+
+
+def number_form(table: CsvTable, mark: str | None) -> PlainForm:
+    """The plain numbers of a column. `mark` is its decimal mark, if that is known."""
+    marks = mark or ("." if table.separator == "," else ".,")
+    return spellings.plain_number(marks, with_three_places=mark is not None)
+
+
+def _json(value: Any) -> str:
+    return msgspec.json.encode(value).decode()

@@ -1,0 +1,107 @@
+"""Which columns of PostgreSQL hold a kind of value, and the checks that keep each value exact.
+
+The server refuses what overflows. Only what it would round or cut is checked here.
+"""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import replace
+from datetime import datetime, time, timedelta
+from decimal import Decimal
+from functools import partial
+from typing import Final
+
+from flowlog.io.columns import Column
+from flowlog.schema.clock_times import in_utc
+from flowlog.schema.model import enum_value
+from flowlog.schema.sql import POSTGRES_HOLDERS, split_sizes
+
+from .dialect import Convert
+
+_REAL_MAX: Final = 3.4028235e38
+_COLLECTIONS: Final = ("list", "set")
+
+
+def postgres_converter(column: Column, column_type: str, to_utc: Convert) -> Convert | None:
+    """See `Dialect.converter`."""
+    if column_type.endswith("[]"):
+        return _array_converter(column, column_type, to_utc)
+    kind, (base, sizes) = column.kind, split_sizes(column_type)
+    if base not in POSTGRES_HOLDERS[kind] or (sizes and (kind, base) == ("text", "interval")):
+        raise TypeError(column_type)
+    has_zone, steps = "with time zone" in base, list[Convert]()
+    if kind == "json":
+        steps.append(column.json_writer())
+    elif kind == "datetime":  # A column without a zone ignores the offset.
+        steps.append(to_utc if has_zone else in_utc)
+    elif kind == "time":
+        steps.append(partial(_with_zone, has_zone))
+    elif base == "real":
+        steps.append(_as_real)
+    elif base == "double precision" and column.type.kind == "union":
+        steps.append(_as_double)
+    if sizes and kind in ("datetime", "time", "duration"):
+        steps.append(partial(_with_second_digits, sizes[-1]))
+    elif sizes:
+        steps.append(partial(_with_scale if base == "numeric" else _with_length, sizes[-1]))
+    return (lambda value: steps[1](steps[0](value))) if steps[1:] else next(iter(steps), None)
+
+
+def _array_converter(column: Column, column_type: str, to_utc: Convert) -> Convert:
+    """A list of lists is an array of two dimensions."""
+    if column.type.kind not in _COLLECTIONS:
+        raise TypeError(column_type)
+    item = replace(column, type=column.type.items[0])
+    if not column_type.startswith("json") and item.type.kind in _COLLECTIONS:
+        convert = _array_converter(item, column_type, to_utc)
+    elif not column_type.startswith("json") and item.kind == "json":
+        raise TypeError(column_type)  # The text of a plain `list` would get JSON's quotes.
+    else:
+        convert = postgres_converter(item, column_type[:-2], to_utc) or enum_value
+    return lambda items: [None if one is None else convert(enum_value(one)) for one in items]
+
+
+def _as_real(value: float) -> float:
+    """PostgreSQL reads a real back as the shortest number that has its bits, so 0.1 is kept."""
+    bits = struct.pack("<f", value)
+    (stored,) = struct.unpack("<f", bits)
+    if value == value and stored != value:
+        spellings = (float(f"{stored:.{count}g}") for count in range(1, 10))
+        if value != next(
+            one for one in spellings if abs(one) <= _REAL_MAX and struct.pack("<f", one) == bits
+        ):
+            raise ValueError(f"{value} would be rounded to the 32 bits of a real")
+    return float(value)
+
+
+def _as_double(value: float) -> float:
+    if isinstance(value, int) and float(value) != value:
+        raise ValueError(f"{value} would be rounded")
+    return float(value)
+
+
+def _with_length(length: int, value: object) -> object:
+    if len(str(value)) > length:
+        raise ValueError(f"the text has more than {length} characters")
+    return value
+
+
+def _with_scale(scale: int, value: object) -> object:
+    _, digits, exponent = Decimal(str(value)).as_tuple()
+    if isinstance(exponent, int) and exponent < -scale and any(digits[exponent + scale :]):
+        raise ValueError(f"{value} would be rounded to {scale} decimal places")
+    return value
+
+
+def _with_second_digits(count: int, value: datetime | time | timedelta) -> object:
+    fraction = value.microseconds if isinstance(value, timedelta) else value.microsecond
+    if fraction % 10 ** (6 - count):
+        raise ValueError(f"{value} would be rounded to {count} decimal places")
+    return value
+
+
+def _with_zone(has_zone: bool, value: time) -> time:
+    if (value.tzinfo is not None) != has_zone:
+        raise ValueError(f"{value} {'has no' if has_zone else 'would lose its'} time zone")
+    return value

@@ -1,0 +1,59 @@
+"""A column of CSV cells, with the few operations that inference and conversion need on all of them.
+
+`TextColumn` is plain Python. `text_columns_arrow` has a faster subclass, which gives the same results.
+Neither knows what a cell means.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from itertools import filterfalse, repeat
+from typing import Any
+
+from flowlog.schema.spellings import NO_FORM, PlainForm
+
+
+class TextColumn:
+    """Its patterns match whole cells, and mean the same in Python and in RE2."""
+
+    def __init__(self, cells: Any) -> None:
+        self._cells = cells
+        self._unmatched: dict[str, Mapping[str, int]] = {}
+
+    def texts(self) -> Sequence[str]:
+        """All cells."""
+        cells: Sequence[str] = self._cells
+        return cells
+
+    def unmatched(self, pattern: str) -> Mapping[str, int]:
+        """How often each cell occurs that does not match, in the order of first occurrence."""
+        if pattern in self._unmatched:
+            return self._unmatched[pattern]
+        if (counts := self._unmatched.get(NO_FORM.pattern)) is not None:  # It has every cell.
+            others = filterfalse(re.compile(pattern).fullmatch, counts)
+            self._unmatched[pattern] = {text: counts[text] for text in others}
+        else:
+            self._unmatched[pattern] = self._find_unmatched(pattern)
+        return self._unmatched[pattern]
+
+    def _find_unmatched(self, pattern: str) -> Mapping[str, int]:
+        return Counter(filterfalse(re.compile(pattern).fullmatch, self._cells))
+
+    def pieces(self, start: str, form: PlainForm, others: Mapping[str, str]) -> list[Any]:
+        """What `join` takes. A cell is its entry in `others`, or else `start` and its plain form."""
+        cells, quote = self._cells, form.quote
+        if form.change:
+            cells = list(map(str.replace, cells, repeat(form.change[0]), repeat(form.change[1])))
+        if not others:
+            return [start + quote, cells, quote]
+        return [
+            list(map(others.get, self._cells, (f"{start}{quote}{one}{quote}" for one in cells)))
+        ]
+
+    @staticmethod
+    def join(pieces: Sequence[Any]) -> list[bytes]:
+        """For each row, its pieces as UTF-8. A piece is a column, or a text that all rows share."""
+        columns = [repeat(one) if isinstance(one, str) else one for one in pieces]
+        return list(map(str.encode, map("".join, zip(*columns, strict=False))))

@@ -1,0 +1,90 @@
+"""A file gives the same rows wherever its blocks end, and with or without pyarrow."""
+
+import json
+import random
+import sys
+
+import pytest
+
+from flowlog.errors import FlowlogError
+from flowlog.io import csv_inference, csv_table, file_rows
+from flowlog.io.csv_inference import CsvKinds
+from flowlog.io.csv_rows import CsvConverter, named_columns
+from flowlog.io.csv_table import CsvOptions, CsvTable
+from flowlog.io.json_rows import array_rows
+
+HEADER = "name;n;at;note"
+ODD_LINES = [
+    *(HEADER, "\ufeff" + HEADER, "", ";;;", " ;\u3000;;\x1c", "x;1", "x;1;;;", "Total;5;;"),
+    *('"open;1;;', '"a"b;1;;', 'a"b;1;;', '"two\nlines";1;;', "\ufeffx;1;;", "x;many;;"),
+]
+
+
+def random_csv(rng):
+    lines = [HEADER]
+    for _ in range(80):
+        name = rng.choice(["Köln", '"a;b"', '"say ""x"""', "back\\slash", "\0\t", '""', "NA"])
+        number = rng.choice(
+            [rng.randrange(999), f"{rng.random() * 99:.3f}", "2.5", "+.5", "", '"7"']
+        )
+        day = f"2024-02-{rng.randint(20, 29)}"
+        at = rng.choice([f"{day} 10:00:00", f"{day}T10:00:00.5Z", day, "25.03.2026 1:02", "NULL"])
+        lines.append(rng.choice(ODD_LINES) if rng.random() < 0.1 else f"{name};{number};{at};x")
+    end = rng.choice(["\n", "\r\n", "\r"])
+    return (end.join(lines) + rng.choice(["", end, f"{end}Total;5;;{end * 200}"])).encode()
+
+
+def read(data, size):
+    chunks = [data[at : at + size] for at in range(0, len(data), size)]
+    table = CsvTable(
+        lambda: iter(chunks), "t", CsvOptions(separator=";", header_line=1, encoding="utf-8")
+    )
+    found = CsvKinds(table, {})
+    blocks = list(map(found.add, table.blocks()))
+    converter, rows = CsvConverter(table, named_columns(table, found.kinds() | {1: "number"})), []
+    for block in map(converter.rows, blocks):
+        values, errors = block.to_json()
+        results = [str(errors[at]) if at in errors else one for at, one in enumerate(values)]
+        rows += zip(block.numbers, block.raws(), results, strict=True)
+    classes = {type(block.columns[0]).__name__ for block in blocks}
+    return (rows, found.kinds(), list(found.warnings())), classes
+
+
+@pytest.mark.parametrize("seeds", [25, pytest.param(2000, marks=pytest.mark.slow)])
+def test_arrow_and_python_read_the_same_csv(monkeypatch, seeds):
+    used = set()
+    for seed in range(seeds):
+        data = random_csv(random.Random(seed))
+        whole, _ = read(data, len(data))
+        with monkeypatch.context() as patch:
+            patch.setattr(csv_table, "BLOCK_BYTES", 120)
+            patch.setattr(csv_inference, "_OTHERS_MAX", 2)
+            in_blocks, classes = read(data, 7 + seed % 30)
+            assert in_blocks == whole, seed
+            used |= classes
+            patch.setitem(sys.modules, "flowlog.io.text_columns_arrow", None)
+            assert read(data, 7 + seed % 30) == (whole, {"TextColumn"}), seed
+    assert "ArrowTextColumn" in used
+
+
+def items(tmp_path, text, max_bytes=1000):
+    (path := tmp_path / "a.json").write_text(text)
+    with path.open("rb") as file:
+        return [row for block in array_rows(file, "a", None, max_bytes) for row in block.raws()]
+
+
+@pytest.mark.parametrize("indent", [None, 1])
+def test_a_json_array_is_split_wherever_its_chunks_end(tmp_path, monkeypatch, indent):
+    rows = [{"a": '],"}{ \\é🙂', "b": [{}, [1e-7]]}, 12345.5, "x,y", None, {"c": float("inf")}, []]
+    for size in range(1, 40):
+        monkeypatch.setattr(file_rows, "READ_BYTES", size)
+        found = items(tmp_path, "\ufeff " + json.dumps(rows, indent=indent))
+        assert (list(map(json.loads, found)), b"\n" in b"".join(found)) == (rows, False)
+    assert items(tmp_path, '[{"a":\n90071992547409.930}]') == [b'{"a":90071992547409.930}']
+    assert items(tmp_path, "[ ]\n") == []
+
+
+@pytest.mark.parametrize("text", ["[1,]", "[1,2 3]", "[1,{a:1}]", "[1] 2", '[1,"' + "x" * 2000])
+def test_a_damaged_json_array_names_its_row(tmp_path, text):
+    with pytest.raises(FlowlogError, match="a, row 2"):
+        items(tmp_path, text)

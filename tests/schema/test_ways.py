@@ -1,0 +1,92 @@
+"""Kinds of class, by field types, by ways in, by ways out: each value arrives equal and sorts the same."""
+
+import random
+from datetime import UTC, datetime
+from itertools import cycle, product
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from flowlog.errors import ConfigError
+from tests.schema.cases import CLASSES, FIELD_TYPES, POSTGRES_TYPES, in_tokyo
+from tests.schema.ways import WAYS_IN, WAYS_OUT, Trip, plain
+
+REFUSED = {
+    ("avro", "duration"): (ConfigError, "has no Avro type"),
+    ("avro", "NamedTuple"): (ConfigError, "has no Avro type"),
+    # These declarations allow other values, so only the value can be refused.
+    ("avro", "naive"): (ValueError, "give it a time zone"),
+    ("json_schema", "float"): (msgspec.DecodeError, "malformed"),
+}
+"""By the way in, and the kind of class or the field type."""
+SORTED_AS_TEXT = {("sqlite", "decimal")}
+"""SQLite has no type that both keeps all digits and sorts as a number."""
+
+
+def comparable(value, is_set=False):
+    """A time without a zone is equal to the same clock reading in UTC."""
+    value = msgspec.structs.asdict(value) if isinstance(value, msgspec.Struct) else plain(value)
+    if isinstance(value, dict):
+        return {name: comparable(one) for name, one in value.items()}
+    if isinstance(value, list):
+        return (sorted if is_set else list)(map(comparable, value))
+    if isinstance(value, datetime) and value.tzinfo is None:
+        return value.replace(tzinfo=UTC)
+    return str(value) if isinstance(value, UUID) else value
+
+
+@in_tokyo()
+def check(kind, name, routes, folder, pg=None):
+    field, rng = FIELD_TYPES[name], random.Random(f"{kind} {name}")
+    values = [field.draw(rng) for _ in range(12)] + [float("-inf")] * (name == "float")
+    trip, arrived = Trip(CLASSES[kind](field.hint), field, values, folder, pg), {}
+    expected = [(at, comparable(one, name == "set")) for at, one in enumerate(values)]
+    in_order = sorted(expected, key=lambda pair: pair[::-1]) if field.is_ordered else expected
+    for way_in, way_out in routes:
+        if refusal := REFUSED.get((way_in, kind)) or REFUSED.get((way_in, name)):
+            with pytest.raises(refusal[0], match=refusal[1]):
+                WAYS_IN[way_in](trip)
+            way_in = "json"
+        if way_in not in arrived:
+            arrived[way_in] = WAYS_IN[way_in](trip)
+            # The sink that has written this file gave its plain datetimes a zone.
+            assert arrived[way_in] == trip.rows or (way_in, name) == ("parquet", "naive"), way_in
+        pairs = WAYS_OUT[way_out](trip, arrived[way_in])
+        found = [(at, comparable(one, name == "set")) for at, one in pairs]
+        assert sorted(found) == expected, (way_in, way_out)
+        assert found == in_order or (way_out, name) in SORTED_AS_TEXT, (way_in, way_out)
+
+
+def local(ways):
+    return [name for name in ways if not name.startswith(("postgres", "iceberg"))]
+
+
+EACH_TYPE = list(zip(cycle(CLASSES), FIELD_TYPES))
+
+
+@pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
+def test_each_type_takes_each_local_way(kind, name, tmp_path):
+    ins, outs = local(WAYS_IN), local(WAYS_OUT)
+    routes = [(ins[at % len(ins)], outs[at % len(outs)]) for at in range(max(len(ins), len(outs)))]
+    check(kind, name, routes, tmp_path)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
+def test_each_type_reaches_iceberg(kind, name, tmp_path):
+    check(kind, name, [("json", "iceberg")], tmp_path)
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
+def test_each_type_is_copied_within_postgres(kind, name, tmp_path, pg):
+    pg.sql(POSTGRES_TYPES)
+    check(kind, name, product(["postgres"], ["postgres", "postgres, own table"]), tmp_path, pg)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "name"), list(product(CLASSES, FIELD_TYPES)))
+def test_every_combination(kind, name, tmp_path, pg):
+    pg.sql(POSTGRES_TYPES)
+    check(kind, name, product(WAYS_IN, WAYS_OUT), tmp_path, pg)
