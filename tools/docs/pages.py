@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from . import cli_page, errors_page, http_page, metrics_page, python_page, settings_page
+from . import cli_page, errors_page, http_page, metrics_page, python_page, settings_page, types_page
 
 ROOT: Final = Path(__file__).parents[2]
 NOTICE: Final = "<!-- Written by scripts/docs. Change its source, not this page. -->"
@@ -15,6 +15,7 @@ def generated() -> dict[str, str]:
     """The text of each page, by its path in the repository."""
     blocks = {
         "docs/reference/python.md": python_page.blocks(),
+        "docs/reference/types.md": types_page.blocks(),
         "docs/reference/cli.md": cli_page.blocks(),
         "docs/reference/settings.md": settings_page.blocks(),
         "docs/reference/http.md": http_page.blocks(),
