@@ -178,7 +178,8 @@ class _CellWriter:
             case "duration" if (span := spellings.duration_of(text)) is not None:
                 return _json(span)
         # A list or a class is JSON in its cell. Other text is left for the field's type to judge.
-        return text.strip() if is_json(text.encode()) else _json(text)
+        is_value = is_json(text.encode()) and not spellings.not_finite(text)
+        return text.strip() if is_value else _json(text)
 
     def _fitting(self, option: Option) -> set[str]:
         """A second reading of the file, so that no value depends on where a worker has restarted."""

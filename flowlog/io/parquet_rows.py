@@ -83,7 +83,11 @@ def _opened(file: BinaryIO, path: str) -> Iterator[Any]:
         try:
             # In nanoseconds, a time of 96 bits overflows after the year 2262 without an error.
             yield pyarrow.parquet.ParquetFile(
-                file, buffer_size=READ_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+                file,
+                buffer_size=READ_BYTES,
+                pre_buffer=False,
+                page_checksum_verification=True,
+                coerce_int96_timestamp_unit="us",
             )
         except (pa.ArrowException, OSError) as error:
             if getattr(error, "errno", None):  # The disk's errors are retried.

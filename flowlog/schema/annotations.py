@@ -129,7 +129,13 @@ class _AnnotationReader:
             return replace(_choice(list(cls)), name=cls.__name__)
         if known := _pydantic_type(cls):
             return known
-        if (fields := class_fields(hint)) is None:
+        try:
+            fields = class_fields(hint)
+        except NameError:  # A class whose annotations only a pydantic model around it resolves.
+            fields = None
+        if fields is None and typing.get_args(hint):  # such as a deque, which may hold models
+            return DataType("json", items=tuple(map(self.read, typing.get_args(hint))))
+        if fields is None:
             kinds = (kind for kind, base in SCALAR_CLASSES.items() if issubclass(cls, base))
             kind: Kind = "bytes" if cls is bytearray else next(kinds, "json")
             return DataType(kind, spelling=self._spelling(kind) if self._is_pydantic else "")

@@ -83,8 +83,12 @@ def type_variables(annotation: Any, field: str) -> dict[Any, Any]:
 
 
 def is_generic(hint: Any) -> bool:
-    """Whether an annotation has a type variable."""
-    return isinstance(hint, TypeVar) or bool(getattr(hint, "__parameters__", None))
+    """Whether an annotation has a type variable. `Annotated[int, T]` says that `int` has filled one.
+
+    Sinks need to know, because the release 02b56778 made JSON columns for such fields.
+    """
+    parts = hint, *getattr(hint, "__parameters__", ()), *getattr(hint, "__metadata__", ())
+    return any(isinstance(one, TypeVar) for one in parts)
 
 
 def filled_in(hint: Any, variables: dict[Any, Any]) -> Any:

@@ -275,6 +275,7 @@ class _Generator:
         self._value_type = value_type
         self._constants: dict[str, Any] = {}
         self._reads: dict[Of, tuple[str, Any]] = {}
+        self._generic_fields: set[str] = set()
         self._read_lines: list[str] = []
         self._parts: dict[str, tuple[str, _Part, str]] = {}
 
@@ -335,6 +336,9 @@ class _Generator:
         fields = {name: self._type_of(column) for name, column in self._aggregation.columns.items()}
         typed = typing.TypedDict("typed", fields, total=False)  # type: ignore[misc]  # made at run time
         fields = {name: self._row_type_of(one) for name, one in self._aggregation.columns.items()}
+        for name, one in self._aggregation.columns.items():
+            if one.of in self._generic_fields and one.kind not in _PLAIN_RESULTS:
+                fields[name] = typing.Annotated[fields[name], R]  # See `is_generic`.
         row = typing.TypedDict("row", fields)  # type: ignore[misc]  # made at run time
         return replace(serde_for(dict[str, Any]), decode=json_decoder(typed), row_type=row)
 
@@ -345,11 +349,13 @@ class _Generator:
         if column.of is None or column.kind in ("count", "distinct", "count_distinct"):
             return int
         kind = self._reads[column.of][1]
-        base = describe(kind).column_kind
-        if column.kind == "quantile" or (column.kind == "mean" and base != "decimal"):
-            return float | None
-        if column.kind == "mean":
+        base = describe(kind).kind
+        if column.kind == "mean" and base == "decimal":
             return typing.Annotated[Decimal | None, DataType("decimal", True, scale=column.scale)]
+        if column.kind == "quantile" or (column.kind == "mean" and base != "union"):
+            return float | None
+        if column.kind == "collect" and isinstance(column.of, str) and kind is not Any:
+            return list[kind]
         if column.kind in ("top", "collect") or kind is Any:
             return self._type_of(column)
         if column.kind == "sum":  # It may exceed the digits and limits that its values declare.
@@ -465,6 +471,7 @@ class _Generator:
         if kind is UNSET:
             kind = key_type_of(reader, self._value_type)
         if isinstance(of, str) and (kind is UNSET or is_generic(kind)):
+            self._generic_fields.add(of)
             kind = field_annotations(self._value_type).get(of, kind)
         if kind is UNSET:
             if isinstance(of, str) and not by_key:

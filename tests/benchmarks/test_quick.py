@@ -140,3 +140,9 @@ def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
 @pytest.mark.slow
 def test_the_benchmark_of_backups_prints_its_table() -> None:
     assert "| backup, peak MB |" in _run("benchmarks.backup")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
+def test_the_loading_benchmark_prints_its_table() -> None:
+    assert re.search(r"^csv +csv +\d", _run("benchmarks.loading"), re.MULTILINE)

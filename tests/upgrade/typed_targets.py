@@ -75,7 +75,20 @@ class Sparse(TypedDict):
     note: NotRequired[str]
 
 
+@dataclass
+class Count(Reading[int, str]):
+    pass
+
+
+def result_type():
+    app = fl.App("shop")
+    results = fl.agg(sum=fl.sum("number"), mean=fl.mean("either"), all=fl.collect("number"))
+    table = app.table(app.topic("in", value=Count), agg=results, name="results")
+    return table._as_node().value_serde.row_type
+
+
 ROWS = {
+    "results": (str, "k", result_type(), {"sum": 9, "mean": 1.5, "all": [9]}),
     "generic": (datetime, NOON, Reading[int, str], Reading(9, "a")),
     "struct": (tuple[timedelta, tuple[int, ...]], (timedelta(1), (1,)), Named[str], Named("a")),
     "model": (str, "k", Priced, Priced()),

@@ -46,13 +46,13 @@ class Serde(Generic[T]):
     """A TypedDict of the fields, where `type` is a plain dict. Sinks make their columns from it."""
     to_json: Callable[[T], bytes] | None = None
     """For queries, if the type is one that msgspec cannot write."""
-    schema_type: DataType | None = None
-    """The type of the format's own schema, which may say more than `type`."""
+    schema_type: Callable[[], DataType] | None = None
+    """Gives the type of the format's own schema, which may say more than `type`."""
 
     def data_type(self) -> DataType:
         """All that is declared about the values."""
         declared = describe(self.row_type or self.type)
-        return declared if self.schema_type is None else refined(declared, self.schema_type)
+        return declared if self.schema_type is None else refined(declared, self.schema_type())
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Serde) and self.name == other.name

@@ -54,7 +54,7 @@ def topic_format(
     codec: Callable[[Place], Codec],
     inside: Serde[Any] | None = None,
     *,
-    schema_type: DataType | None = None,
+    schema_type: Callable[[], DataType] | None = None,
 ) -> TopicFormat[Any]:
     """Raises ConfigError if `inside` is not given and the type has no plain serde."""
     inside = inside or serde_for(kind)

@@ -21,14 +21,19 @@ from .plain_values import with_defaults
 from .whole_keys import whole_keys
 
 
-def checked_schema(kind: Any, given: str | None) -> tuple[str, DataType | None]:
-    """The given schema and its type, or the schema of the class. Raises ConfigError if it is not valid."""
+def schema_text(kind: Any, given: str | None) -> str:
+    """The given schema, or that of the type. Raises ConfigError if it is not valid."""
     text = given or json.dumps(json_schema(describe(kind)), separators=(",", ":"))
     try:
-        parsed = Parsed(Resolved(text, "JSON"))
+        Parsed(Resolved(text, "JSON"))
     except InvalidSchemaError as error:
         raise ConfigError(f"the JSON Schema is not valid: {error}") from None
-    return text, parsed.data_type() if given else None
+    return text
+
+
+def type_of_schema(text: str) -> DataType:
+    """The type that a valid schema declares."""
+    return Parsed(Resolved(text, "JSON")).data_type()
 
 
 def codec(

@@ -103,7 +103,7 @@ def avro(
     if schema is not None and scale is not None:
         raise ConfigError("scale= is for a derived schema", hint="schema= has its own scales")
     own = Avro(kind, _text(schema), scale, Registration(subject, register))
-    return topic_format("avro", kind, own.codec, schema_type=own.schema_type())
+    return topic_format("avro", kind, own.codec, schema_type=own.schema_type)
 
 
 def protobuf(kind: type[T], *, subject: str | None = None, register: bool = True) -> Serde[T]:
@@ -134,10 +134,11 @@ def json_schema(
     It needs `pip install '.[jsonschema]'` in flowlog's checkout. The options are those of `fl.avro`.
     """
     require_library("JSON", "fl.json_schema")
-    from .json_schema import checked_schema, codec
+    from .json_schema import codec, schema_text, type_of_schema
 
     json_serde(kind)
-    text, schema_type = checked_schema(kind, _text(schema))
+    text = schema_text(kind, _text(schema))
+    schema_type = None if schema is None else partial(type_of_schema, text)
     own = partial(codec, kind, text, schema is None, Registration(subject, register))
     return topic_format("json-schema", kind, own, schema_type=schema_type)
 
