@@ -74,7 +74,7 @@ class CheckedRows:
         self._rules = rules
         self._skips, self._key_column = given["skip_bad_rows"], given["key_column"]
         self._file, self._name = _seekable(path), shown_path(path)
-        self._code = "INVALID_CSV" if form == "csv" else "INVALID_RECORD"
+        self._is_csv = form == "csv"
         self._unit, self._key_at = "line", 0
         self._blocks: Callable[[], Iterator[RowBlock]]
         try:
@@ -87,9 +87,9 @@ class CheckedRows:
                     )
                     self._check(self._blocks())
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-            raise FlowlogError(f"{self._name} is damaged: {error}", code=self._code) from None
+            raise self._invalid(f"{self._name} is damaged: {error}") from None
         except ConnectorError as error:
-            raise FlowlogError(str(error), code=self._code, hint=error.hint) from None
+            raise self._invalid(str(error), error.hint) from None
         if not self.row_count:
             _warn(f"{self._name} has no rows")
 
@@ -193,11 +193,15 @@ class CheckedRows:
             f"{self._name}, {self._unit} {block.numbers[at]}: {errors[at]}" for at in sorted(errors)
         ]
         if not self._skips:
-            first = errors[min(errors)]
-            hint = getattr(first, "hint", f"correct the {self._unit}, or give --skip-bad-rows")
-            code = getattr(first, "code", self._code)
-            raise FlowlogError(problems[0], code=code, hint=hint)
+            if isinstance(first := errors[min(errors)], FlowlogError):  # from `rules.encode`
+                raise FlowlogError(problems[0], code="INVALID_RECORD", hint=first.hint)
+            raise self._invalid(problems[0], f"correct the {self._unit}, or give --skip-bad-rows")
         return records.part([at for at in range(len(values)) if at not in errors]), problems
+
+    def _invalid(self, message: str, hint: str = "") -> FlowlogError:
+        return FlowlogError(
+            message, code="INVALID_CSV" if self._is_csv else "INVALID_RECORD", hint=hint
+        )
 
     def _named_kinds(self, pairs: tuple[str, ...]) -> dict[int, str]:
         kinds: dict[int, str] = {}

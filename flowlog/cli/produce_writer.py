@@ -18,6 +18,7 @@ from flowlog.records import native
 from flowlog.records.batch import HEADER_BYTES
 
 from .produce_lines import RecordList
+from .text import plural
 
 _BATCH_BYTES: Final = 512 << 10
 _UNCONFIRMED_BYTES: Final = 8 << 20
@@ -139,7 +140,7 @@ class BatchLoader:
         try:
             self._producer.flush(lambda: False)
         except ClientError as error:
-            doubt = f"{error}; of the last {count:,} records, some may be written"
+            doubt = f"{error}; up to {plural(count, 'record')} after those counted may be written"
             raise ClientError(
                 doubt, code=error.code, hint=error.hint, try_command=error.try_command
             ) from None

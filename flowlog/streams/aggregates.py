@@ -24,7 +24,7 @@ from decimal import Context, Decimal
 from functools import partial
 from math import ceil, log
 from operator import attrgetter, itemgetter
-from types import UnionType
+from types import GenericAlias, UnionType
 from typing import Any, Final, Generic, NoReturn, TypeVar, overload
 
 import msgspec
@@ -355,7 +355,7 @@ class _Generator:
         if column.kind == "quantile" or (column.kind == "mean" and base != "union"):
             return float | None
         if column.kind == "collect" and isinstance(column.of, str) and kind is not Any:
-            return list[kind]
+            return GenericAlias(list, kind)
         if column.kind in ("top", "collect") or kind is Any:
             return self._type_of(column)
         if column.kind == "sum":  # It may exceed the digits and limits that its values declare.

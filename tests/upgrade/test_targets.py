@@ -4,14 +4,13 @@ import json
 import os
 import sqlite3
 import subprocess
-from contextlib import closing, nullcontext
+from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 
 import psycopg
 import pyarrow as pa
 import pyarrow.parquet as pq
-import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
 from tests.servers.postgres import PostgresServer
@@ -46,10 +45,9 @@ def contents(folder, urls):
     return found
 
 
-@pytest.mark.parametrize("has_postgres", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_the_same_row_is_stored_as_the_release_stored_it(tmp_path, has_postgres):
-    with PostgresServer({"fsync": "off"}) if has_postgres else nullcontext() as server:
-        urls = [server.url] if server else []
+def test_the_same_row_is_stored_as_the_release_stored_it(tmp_path):
+    with PostgresServer({"fsync": "off"}) as server:
+        urls = [server.url]
         released = run("02b56778", tmp_path, urls, times=1)
         before = contents(tmp_path, urls)
         assert len(released["rows"]) == 3

@@ -31,7 +31,7 @@ FROM pg_class WHERE oid = to_regclass(%s)
 _COLUMNS: Final = """
 SELECT attname::text, attnum, atttypid, atttypmod,
     format_type(atttypid, CASE WHEN typcategory = 'S' THEN -1 ELSE atttypmod END),
-    coalesce(nullif(typbasetype, 0), atttypid), typcategory = 'A', attlen = -1,
+    attlen = -1,
     nullif(attcollation, 0)::regcollation::text
 FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
 WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
@@ -54,15 +54,13 @@ FROM pg_replication_slots WHERE slot_name = %s
 
 
 class Column(NamedTuple):
-    """`type`: as SQL spells it, without the length of text. `base_oid`: of a domain's own type."""
+    """`type`: as SQL spells it, without the length of text."""
 
     name: str
     number: int
     type_oid: int
     type_modifier: int
     type: str
-    base_oid: int
-    is_array: bool
     may_be_large: bool
     collation: str | None
 
