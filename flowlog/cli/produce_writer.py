@@ -106,7 +106,8 @@ class BatchLoader:
             self.failed_count += len(large)
             self.first_error = self.first_error or ClientError(
                 f"line {records.numbers[min(large)]}: {too_large(large[min(large)], self._topic)}",
-                code="MSG_SIZE_TOO_LARGE",
+                code="RECORD_TOO_LARGE",
+                hint="raise max.message.bytes of the topic",
             )
             records = records.part([at for at in range(len(records.values)) if at not in large])
         now_ms = time.time_ns() // 1_000_000
