@@ -15,7 +15,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 
 from tests.servers.postgres import PostgresServer
 from tests.upgrade import typed_targets
-from tests.upgrade.releases import TREE, command
+from tests.upgrade.releases import THIRD, TREE, command
 
 
 def run(release, folder, urls, *, times):
@@ -48,7 +48,7 @@ def contents(folder, urls):
 def test_the_same_row_is_stored_as_the_release_stored_it(tmp_path):
     with PostgresServer({"fsync": "off"}) as server:
         urls = [server.url]
-        released = run("02b56778", tmp_path, urls, times=1)
+        released = run(THIRD, tmp_path, urls, times=1)
         before = contents(tmp_path, urls)
         assert len(released["rows"]) == 3
         assert run(TREE, tmp_path, urls, times=2) == released
