@@ -108,7 +108,7 @@ def _from_parquet(trip):
 
 
 def _from_postgres(trip):
-    from tests.io.databases.test_postgres import Reader
+    from tests.io.databases.reader import Reader
 
     table = _postgres_table(trip, trip.rows, is_own=True)
     with closing(Reader(trip.pg, trip.cls, table=table, slot=table)) as reader:

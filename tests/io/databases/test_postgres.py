@@ -4,6 +4,7 @@ import enum
 import random
 from collections import Counter
 from contextlib import closing
+from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import NamedTuple, TypedDict
