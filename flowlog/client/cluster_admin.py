@@ -16,7 +16,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.wire import messages
 from flowlog.wire.set_aside import decode_set_aside
 
-from .connection import API_VERSIONS, Range
+from .direct.connection import API_VERSIONS, Range
 from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
 from .permissions import Permission
 from .placement import Replicas, TopicPartition

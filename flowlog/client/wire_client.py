@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.connection import Connection, Range, connection_error, may_be_mismatch
+from flowlog.client.direct.connection import Connection, Range, connection_error, may_be_mismatch
 from flowlog.client.errors import ClientError, denial
 from flowlog.client.mismatch import find_mismatch
 from flowlog.client.permissions import Permission

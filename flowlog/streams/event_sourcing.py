@@ -241,7 +241,8 @@ class Aggregate(Generic[K, S]):
 
     async def history(self, key: K) -> AsyncIterator[HistoryEntry]:
         """The key's events, oldest first. It reads the key's whole partition of the events topic."""
-        from flowlog.streams.connection.waiting import in_background, result_of
+        from flowlog.base.background import in_background
+        from flowlog.streams.connection.waiting import result_of
 
         entries = self._calls().history(key)
 

@@ -13,7 +13,7 @@ from typing import Final
 from flowlog.base.ports import is_loopback
 from flowlog.cli.text import plural
 from flowlog.client.cluster import Cluster
-from flowlog.client.connection import API_VERSIONS
+from flowlog.client.direct.connection import API_VERSIONS
 from flowlog.client.errors import AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED, ClientError
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import WireClient

@@ -24,7 +24,6 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.logs import RARELY
-from flowlog.client.connection import Range
 from flowlog.client.errors import (
     ACCESS_ERRORS,
     AUTH_FAILED,
@@ -39,6 +38,7 @@ from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import check
 from flowlog.wire import messages
 
+from .connection import Range
 from .dialer import METADATA, METADATA_VERSIONS, Dialer
 from .link import Link, Pending
 from .metadata import NO_NODE, Leader, Metadata, Topic

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.connection import Range
 from flowlog.client.errors import NOT_ALLOWED, ClientError, denial
 from flowlog.client.permissions import Permission
 
 from .brokers import Brokers
+from .connection import Range
 from .link import Pending
 
 BACKOFF_S: Final = 0.005

@@ -6,18 +6,19 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-from flowlog.client.connection import (
+from flowlog.client.mismatch import find_mismatch
+from flowlog.client.settings import FETCH_TIMEOUT_MS, Address, ClientSettings
+from flowlog.security.sasl import client_login
+from flowlog.security.tls import client_tls
+from flowlog.wire import messages
+
+from .connection import (
     CLIENT_ID,
     RESPONSE_BYTES_MAX,
     Connection,
     connection_error,
     may_be_mismatch,
 )
-from flowlog.client.mismatch import find_mismatch
-from flowlog.client.settings import FETCH_TIMEOUT_MS, Address, ClientSettings
-from flowlog.security.sasl import client_login
-from flowlog.security.tls import client_tls
-from flowlog.wire import messages
 
 METADATA: Final = 3
 METADATA_VERSIONS: Final = (4, 12)

@@ -17,7 +17,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
-from flowlog.client.connection import (
+from flowlog.client.errors import CANNOT_CONNECT, ClientError
+from flowlog.client.settings import Address
+
+from .connection import (
     INT32,
     Connection,
     Range,
@@ -25,9 +28,6 @@ from flowlog.client.connection import (
     read_response,
     response_size,
 )
-from flowlog.client.errors import CANNOT_CONNECT, ClientError
-from flowlog.client.settings import Address
-
 from .dialer import Dial, Dialer
 
 PLAUSIBLE_BYTES_MAX: Final = 2**30

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.connection import API_VERSIONS, Range
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.permissions import Permission
 from flowlog.records.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
@@ -22,6 +21,7 @@ from flowlog.wire import messages
 
 from .brokers import GROUP, TRANSACTION, Brokers, TopicPart
 from .call import UNSUPPORTED, Call, refusal, top_error
+from .connection import API_VERSIONS, Range
 from .offset_commit import Membership, Offsets, commit_errors, rows_by_topic
 from .producer import INIT_PRODUCER_ID, DeliveryError, GiveUp, Producer
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from flowlog.base.background import in_background
 from flowlog.errors import ConfigError
 from flowlog.registry.waiting import Pending, without_blocking
 from flowlog.streams.durations import Duration, to_ms
@@ -26,7 +27,7 @@ from .kafka import KafkaConnection
 from .records import Record, Sent
 from .sending import encode_record, send_record
 from .sources import TableChanges, TopicRecords
-from .waiting import in_background, result_of
+from .waiting import result_of
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.queries.local import QueryService

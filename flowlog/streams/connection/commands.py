@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any, Final, Generic, TypeVar
 from uuid import uuid4
 
+from flowlog.base.background import in_background, new_future
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.errors import ConfigError
@@ -34,7 +35,7 @@ from flowlog.streams.topology.nodes import DeciderNode
 from .connection import Connection
 from .following import Batch
 from .records import Sent
-from .waiting import in_background, new_future, result_of
+from .waiting import result_of
 
 S = TypeVar("S")
 

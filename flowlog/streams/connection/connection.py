@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import closing
 from typing import Any, Final, Literal
 
+from flowlog.base.background import in_background, new_future
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
@@ -27,7 +28,6 @@ from .attached import not_connected_error
 from .following import POLL_S, Batch, Cursor, Follower, Offsets
 from .line import Line
 from .records import Sent
-from .waiting import in_background, new_future
 
 Start = Literal["now", "earliest"] | int | Mapping[Partition, int]
 """An int is a time in ms since 1970. Partitions that a mapping lacks are read from their start."""

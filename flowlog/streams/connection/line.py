@@ -11,10 +11,11 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
 
+from flowlog.base.background import new_future
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.waiting import Pending
 
-from .waiting import new_future, settled
+from .waiting import settled
 
 T = TypeVar("T")
 

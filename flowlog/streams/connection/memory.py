@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from itertools import count
 from typing import Any, Final, Literal, Protocol
 
+from flowlog.base.background import new_future
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import TopicIdentity
@@ -19,7 +20,6 @@ from flowlog.streams.topology.topology import Topology
 from .connection import Connection
 from .following import Batch, Offsets
 from .records import Sent
-from .waiting import new_future
 
 LOOK_S: Final = 0.005
 """How soon a reader sees what the test itself has sent."""

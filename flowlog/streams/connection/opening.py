@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import anyio
 
+from flowlog.base.background import in_background
 from flowlog.client.resolving import client_properties
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import WorkerSettings
@@ -25,7 +26,7 @@ from .attached import attach, detach, find_connection, use_in_task
 from .client import Client
 from .connection import Connection
 from .kafka import KafkaConnection
-from .waiting import in_background, result_of
+from .waiting import result_of
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 

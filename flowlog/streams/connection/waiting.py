@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -13,27 +11,6 @@ from typing import Any, TypeVar
 import anyio.to_thread
 
 T = TypeVar("T")
-
-
-def new_future() -> Future[T]:
-    """A future that a waiter cannot cancel: the work goes on anyway."""
-    future = Future[T]()
-    future.set_running_or_notify_cancel()
-    return future
-
-
-def in_background(work: Callable[[], T], name: str) -> Future[T]:
-    """Start a thread. A long wait must not take a place in the host's thread pool."""
-    future: Future[T] = new_future()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, name=name, daemon=True).start()
-    return future
 
 
 async def result_of(future: Future[T], timeout_s: float | None = None) -> T:

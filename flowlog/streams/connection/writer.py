@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from flowlog.base.background import new_future
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
 from flowlog.client.producing import ProducerLog
@@ -22,7 +23,6 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
 
 from .records import Sent
-from .waiting import new_future
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 

@@ -15,13 +15,13 @@ from typing import Any, Final
 import msgspec
 
 from flowlog import io
+from flowlog.base.background import in_background
 from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.errors import ConfigError
 from flowlog.streams.app import App
-from flowlog.streams.connection.waiting import in_background
 from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.runtime.admin.creating import create

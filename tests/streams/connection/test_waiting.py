@@ -5,7 +5,8 @@ import threading
 import anyio
 import pytest
 
-from flowlog.streams.connection.waiting import new_future, result_of
+from flowlog.base.background import new_future
+from flowlog.streams.connection.waiting import result_of
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.connection import Range
 from flowlog.client.direct.brokers import GROUP, RETRY_S, Brokers, TopicPart
+from flowlog.client.direct.connection import Range
 from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError, is_transient
 from flowlog.client.permissions import Permission
 from flowlog.client.wire_client import check

@@ -18,8 +18,8 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from flowlog.base.logs import RARELY
-from flowlog.client.connection import Range
 from flowlog.client.direct.brokers import RETRY_S, Brokers, TopicPart
+from flowlog.client.direct.connection import Range
 from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.permissions import Permission
 from flowlog.client.settings import ClientSettings

@@ -14,15 +14,21 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
+from flowlog.client.errors import (
+    AUTH_FAILED,
+    CANNOT_CONNECT,
+    TIMED_OUT,
+    TLS_FAILED,
+    ClientError,
+    NotServingError,
+)
+from flowlog.client.mismatch import is_refusal
+from flowlog.client.settings import Address
 from flowlog.security.sasl import LoginError, SaslLogin, advance
 from flowlog.security.tls import describe
 from flowlog.wire import codec, messages
 from flowlog.wire.primitives import ProtocolError
 from flowlog.wire.schema import is_flexible
-
-from .errors import AUTH_FAILED, CANNOT_CONNECT, TIMED_OUT, TLS_FAILED, ClientError, NotServingError
-from .mismatch import is_refusal
-from .settings import Address
 
 CLIENT_ID: Final = "flowlog"
 API_VERSIONS: Final = 18
