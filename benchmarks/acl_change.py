@@ -20,7 +20,6 @@ from flowlog.client.wire_client import WireClient
 from flowlog.testing.cluster_process import ClusterProcess
 from flowlog.wire import messages
 
-DESCRIBE_LOG_DIRS = 35
 LOGIN = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN"}
 SETTINGS = {
     "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
@@ -56,9 +55,7 @@ def measure(cluster: ClusterProcess, *, other_count: int, rounds: int) -> list[f
             started_s = time.perf_counter()
             change([right])
             for address in addresses:
-                while is_denied != bool(
-                    alice.call(address, DESCRIBE_LOG_DIRS, (3, 4), request).error_code
-                ):
+                while is_denied != bool(alice.call(address, request, (3, 4)).error_code):
                     assert time.perf_counter() - started_s < 60, f"{address} has not followed"
             times_s.append(time.perf_counter() - started_s)
     return times_s

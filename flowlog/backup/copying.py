@@ -20,9 +20,9 @@ from crc32c import crc32c
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.object_store import ObjectStore, Upload
-from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.errors import ClientError, is_transient, refusal
 from flowlog.client.permissions import Permission
-from flowlog.client.wire_client import WireClient, check
+from flowlog.client.wire_client import WireClient
 from flowlog.errors import FlowlogError
 from flowlog.records.batch import ATTRIBUTES_POSITION, HEADER_BYTES, LENGTH_PREFIX_BYTES
 from flowlog.wire import messages
@@ -31,7 +31,6 @@ from .cut import LogCut
 from .errors import DisturbedError
 from .manifest import DATA, PartitionCopy, Piece
 
-FETCH: Final = 1
 FETCH_VERSIONS: Final = (13, 13)
 """The first that names topics by id, so that a topic made anew is not taken for the old one."""
 FETCH_BYTES: Final = 2 * 2**20
@@ -215,7 +214,7 @@ class LogCopier:
             topics=(m.FetchTopic(topic_id=log.state.topic_id, partitions=(wanted,)),),
         )
         try:
-            response = self._client.call(log.address, FETCH, FETCH_VERSIONS, request)
+            response = self._client.call(log.node_id, request, FETCH_VERSIONS)
         except ClientError as error:
             if is_transient(error):
                 raise BrokerLostError(str(error)) from error
@@ -223,7 +222,7 @@ class LogCopier:
         rows = [row for topic in response.responses for row in topic.partitions]
         code = ErrorCode(response.error_code or (rows[0].error_code if rows else 0))
         if code is ErrorCode.topic_authorization_failed:
-            check(code, f"back up {log.name}", needs=[Permission("Read", "topic", "*")])
+            raise refusal(code, f"back up {log.name}", needs=[Permission("Read", "topic", "*")])
         if code is ErrorCode.corrupt_message:
             raise self._corrupt(f"a batch at or after offset {offset} is damaged")
         if code is ErrorCode.offset_out_of_range:

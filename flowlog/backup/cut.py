@@ -13,24 +13,23 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any
 from uuid import uuid4
 
 import msgspec
 
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.snapshot import SnapshotId, decode_snapshot
-from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.direct.brokers import ANY, Target
+from flowlog.client.direct.rows import raise_worst
+from flowlog.client.errors import ClientError, is_transient, refusal
 from flowlog.client.permissions import Permission
-from flowlog.client.settings import Address, ClientSettings, parse_bootstrap
-from flowlog.client.wire_client import WireClient, check
+from flowlog.client.wire_client import WireClient, without_errors
 from flowlog.errors import FlowlogError
 from flowlog.wire import messages
 from flowlog.wire.backup import (
-    API_KEY,
     HOLD_MS_MAX,
     PAUSE_MS_MAX,
     VERSIONS,
@@ -42,8 +41,6 @@ from flowlog.wire.backup import (
 from .errors import DisturbedError
 from .manifest import PartitionKey
 
-ASKED_AT_ONCE: Final = 32
-
 
 @dataclass(frozen=True, slots=True)
 class LogCut:
@@ -52,7 +49,6 @@ class LogCut:
     topic: str
     state: LogState
     node_id: int
-    address: Address
 
     @property
     def key(self) -> PartitionKey:
@@ -76,41 +72,29 @@ class Cut:
     """The answer with the metadata."""
 
 
-class Brokers:
-    """The live brokers of a cluster, as one backup sees them. For one thread."""
+class CutTaker:
+    """Takes the cuts of one backup, and holds the cleaners for it. For one thread."""
 
-    def __init__(self, settings: ClientSettings) -> None:
-        self._settings = settings
+    def __init__(self, wire: WireClient) -> None:
+        self._wire = wire
         self._backup_id = uuid4()
-        self._addresses: dict[int, Address] = {}
-        self._clients: dict[Address, WireClient] = {}
-        self._threads = ThreadPoolExecutor(ASKED_AT_ONCE, "flowlog-cut")
+        self._nodes: list[int] = []
         self._hold_ms = 0
-        self.cluster_id = ""
 
     def close(self) -> None:
         self.hold_cleaners(False)
-        self._threads.shutdown()
-        for client in self._clients.values():
-            client.close()
 
-    def discover(self) -> None:
-        """Learn the cluster's id and its live brokers. Raises ClientError."""
-        known = *parse_bootstrap(self._settings.bootstrap), *self._addresses.values()
-        *others, last = dict.fromkeys(known)
-        answer = None
-        for address in others:
-            if answer := self._try(address, Question(self._backup_id, hold_ms=self._hold_ms)):
-                break
-        answer = answer or self._ask(last, Question(self._backup_id, hold_ms=self._hold_ms))
-        self.cluster_id = answer.cluster_id
-        self._addresses = {node: Address(*at) for node, at in answer.brokers.items()}
+    def discover(self) -> str:
+        """Learn which brokers are live, and return the cluster's id. Raises ClientError."""
+        answer: Answer = without_errors(self._ask([ANY]))[ANY]
+        self._nodes = list(answer.brokers)
+        return answer.cluster_id
 
     def take_cut(self) -> Cut:
         """Take a cut, and hold the cleaners from then on. Raises DisturbedError or ClientError."""
         self.discover()
         self._hold_ms = HOLD_MS_MAX
-        if len(self._addresses) == 1:  # One answer is of one instant.
+        if len(self._nodes) == 1:  # One answer is of one instant.
             answers = self._ask_all(with_logs=True, with_metadata=True)
             time_ms, paused_s, [described] = time.time_ns() // 10**6, 0.0, answers.values()
         else:
@@ -119,8 +103,7 @@ class Brokers:
             answers = self._ask_until_still(started_s + PAUSE_MS_MAX / 1000)
             time_ms, paused_s = time.time_ns() // 10**6, time.monotonic() - started_s
             newest = max(answers.values(), key=lambda one: one.metadata_offset).node_id
-            question = Question(self._backup_id, hold_ms=self._hold_ms, with_metadata=True)
-            described = self._ask(self._addresses[newest], question)
+            described = without_errors(self._ask([newest], with_metadata=True))[newest]
         return Cut(time_ms, paused_s, self._logs(answers, described), answers, described)
 
     def hold_cleaners(self, is_held: bool) -> None:
@@ -132,9 +115,9 @@ class Brokers:
 
     def states(self) -> dict[int, Answer]:
         """The brokers that answer, with their logs."""
-        question = Question(self._backup_id, hold_ms=self._hold_ms, with_logs=True)
-        answers = self._threads.map(lambda at: self._try(at, question), self._addresses.values())
-        return {answer.node_id: answer for answer in answers if answer}
+        found = self._ask(self._nodes, with_logs=True).values()
+        raise_worst(one for one in found if isinstance(one, ClientError) and not is_transient(one))
+        return {answer.node_id: answer for answer in found if isinstance(answer, Answer)}
 
     def _ask_until_still(self, deadline_s: float) -> dict[int, Answer]:
         before = None
@@ -166,59 +149,39 @@ class Brokers:
                 state = claims.pop((one.leader, topic.topic_id, one.index), None)
                 if state is None or state.leader_epoch != one.leader_epoch:
                     raise DisturbedError(f"{topic.name}-{one.index} is offline or has no leader")
-                logs.append(LogCut(topic.name, state, one.leader, self._addresses[one.leader]))
+                logs.append(LogCut(topic.name, state, one.leader))
         if claims:
             raise DisturbedError("the brokers disagree on topics or leaders")
         return logs
 
-    def _ask_all(
-        self, *, pause_ms: int = 0, with_logs: bool = False, with_metadata: bool = False
-    ) -> dict[int, Answer]:
+    def _ask_all(self, **fields: Any) -> dict[int, Answer]:
         """One round: it ends when every broker has answered or failed."""
-        question = Question(self._backup_id, pause_ms, self._hold_ms, with_logs, with_metadata)
-        asked = {
-            node: self._threads.submit(self._ask, address, question)
-            for node, address in self._addresses.items()
-        }
-        try:
-            wait(asked.values())
-        except BaseException:  # After Ctrl-C, the next round must not share their connections.
-            wait(asked.values())
-            raise
-        answers = {node: future.result() for node, future in asked.items()}
+        answers = without_errors(self._ask(self._nodes, **fields))
         if any(answer.node_id != node for node, answer in answers.items()):
             raise DisturbedError("a broker's address leads to another broker")
         return answers
 
-    def _try(self, address: Address, question: Question) -> Answer | None:
-        try:
-            return self._ask(address, question)
-        except ClientError as error:
-            if not is_transient(error):
-                raise
-            return None
-
-    def _ask(self, address: Address, question: Question) -> Answer:
-        if address not in self._clients:
-            self._clients[address] = WireClient(self._settings)
+    def _ask(self, targets: Iterable[Target], **fields: Any) -> dict[Any, Any]:
+        """Each broker's `Answer` to the `Question` with these fields, or its `ClientError`."""
+        question = Question(self._backup_id, hold_ms=self._hold_ms, **fields)
         request = messages.describe_log_dirs.DescribeLogDirsRequest(
             topics=(), backup_question=msgspec.msgpack.encode(question)
         )
-        response = self._clients[address].call(address, API_KEY, VERSIONS, request)
-        check(response.error_code, "back up", needs=[Permission("ClusterAction", "cluster")])
-        if not response.backup_answer:
-            raise FlowlogError(
-                f"the broker at {address} does not serve backups",
-                code="BACKUP_FAILED",
-                hint="every broker must be flowlog's, of a release that has `flowlog backup`",
-            )
-        answer = msgspec.msgpack.decode(response.backup_answer, type=Answer)
-        if self.cluster_id not in ("", answer.cluster_id):
-            raise FlowlogError(
-                f"the broker at {address} is of cluster {answer.cluster_id}, not {self.cluster_id}",
-                code="BACKUP_OF_OTHER_CLUSTER",
-            )
-        return answer
+        found = self._wire.call_each(dict.fromkeys(targets, request), VERSIONS).items()
+        return {to: one if isinstance(one, ClientError) else _answer(to, one) for to, one in found}
+
+
+def _answer(target: Target, response: Any) -> Answer:
+    if code := response.error_code:
+        raise refusal(code, "back up", needs=[Permission("ClusterAction", "cluster")])
+    if not response.backup_answer:
+        broker = "the broker" if target == ANY else f"broker {target}"
+        raise FlowlogError(
+            f"{broker} does not serve backups",
+            code="BACKUP_FAILED",
+            hint="every broker must be flowlog's, of a release that has `flowlog backup`",
+        )
+    return msgspec.msgpack.decode(response.backup_answer, type=Answer)
 
 
 def image_of(metadata: bytes) -> MetadataImage:

@@ -26,7 +26,7 @@ from flowlog.errors import FlowlogError
 from flowlog.wire.unread import TRIMMED_SUFFIX
 
 from .copying import BrokerLostError, Copying, LogCopier
-from .cut import Brokers, Cut, LogCut, uncleaned
+from .cut import Cut, CutTaker, LogCut, uncleaned
 from .errors import DamagedError, DisturbedError
 from .manifest import DATA, File, Manifest, PartitionCopy, PartitionKey, encode, manifest_path
 from .target import Progress, Target
@@ -59,23 +59,22 @@ def take_backup(
     Raises:
         FlowlogError: no backup was added, and the earlier ones are as they were.
     """
-    with closing(Brokers(settings)) as brokers:
-        brokers.discover()
-        with target.writing(brokers.cluster_id):
-            return _Backup(settings, brokers, target, progress or Progress(), notice).take(is_full)
+    wire = WireClient(settings.pinned())
+    with closing(wire), closing(CutTaker(wire)) as cuts, target.writing(cuts.discover()):
+        return _Backup(wire, cuts, target, progress or Progress(), notice).take(is_full)
 
 
 class _Backup:
     def __init__(
         self,
-        settings: ClientSettings,
-        brokers: Brokers,
+        wire: WireClient,
+        cuts: CutTaker,
         target: Target,
         progress: Progress,
         notice: Callable[[str], None],
     ) -> None:
-        self._settings = settings
-        self._brokers = brokers
+        self._wire = wire
+        self._cuts = cuts
         self._target = target
         self._progress = progress
         self._notice = notice
@@ -126,12 +125,12 @@ class _Backup:
     def _copy_some_cut(self) -> Cut:
         for attempt in count(1):
             try:
-                cut = self._brokers.take_cut()
+                cut = self._cuts.take_cut()
                 self._copy(cut)
             except (DisturbedError, ClientError) as error:
                 if isinstance(error, ClientError) and not is_transient(error):
                     raise
-                self._brokers.hold_cleaners(False)
+                self._cuts.hold_cleaners(False)
                 if attempt == ATTEMPTS:
                     raise FlowlogError(
                         f"no backup was made in {ATTEMPTS} attempts: {error}",
@@ -149,7 +148,7 @@ class _Backup:
         self._progress.total_bytes = self._progress.done_bytes + sum(map(self._estimate, cut.logs))
         compacted = [log for log in cut.logs if log.state.is_compacted]
         troubles = self._copy_logs(compacted, cut, holds_cleaners=True)
-        self._brokers.hold_cleaners(False)
+        self._cuts.hold_cleaners(False)
         others = [log for log in cut.logs if not log.state.is_compacted]
         troubles += self._copy_logs(others, cut, holds_cleaners=False)
         if troubles:
@@ -158,7 +157,7 @@ class _Backup:
     def _copy_logs(self, logs: Sequence[LogCut], cut: Cut, *, holds_cleaners: bool) -> list[str]:
         """Copy them, and keep the copies that are right; return why the others are not."""
         outcomes = self._run_copiers(logs, holds_cleaners=holds_cleaners)
-        now = self._brokers.states()
+        now = self._cuts.states()
         unchanged = uncleaned(logs, cut, now)
         troubles = []
         for copier, trouble in outcomes:
@@ -181,17 +180,16 @@ class _Backup:
         lost: dict[int, str] = {}
 
         def work() -> None:
-            with closing(WireClient(self._settings)) as client:
-                while (log := _take_last(queue)) is not None:
-                    copier = LogCopier(log, self._copies.get(log.key), client, self._copying)
-                    try:
-                        if not (trouble := lost.get(log.node_id, "")):
-                            copier.run()
-                    except DisturbedError as error:
-                        trouble = str(error)
-                        if isinstance(error, BrokerLostError):
-                            lost[log.node_id] = trouble
-                    outcomes.append((copier, trouble))
+            while (log := _take_last(queue)) is not None:
+                copier = LogCopier(log, self._copies.get(log.key), self._wire, self._copying)
+                try:
+                    if not (trouble := lost.get(log.node_id, "")):
+                        copier.run()
+                except DisturbedError as error:
+                    trouble = str(error)
+                    if isinstance(error, BrokerLostError):
+                        lost[log.node_id] = trouble
+                outcomes.append((copier, trouble))
 
         with ThreadPoolExecutor(STREAMS, "flowlog-backup") as threads:
             try:
@@ -201,7 +199,7 @@ class _Backup:
                     for future in done:
                         future.result()
                     if running:
-                        self._brokers.hold_cleaners(holds_cleaners)
+                        self._cuts.hold_cleaners(holds_cleaners)
             except BaseException:
                 self._copying.stopped.set()
                 raise

@@ -41,7 +41,7 @@ def command(http: str, allow_changes: bool | None) -> int:
     from flowlog.streams.runtime.process import stop_event
 
     cluster = options.current().cluster()
-    cluster.admin  # noqa: B018 - a wrong address or login fails here, not in the browser
+    cluster.connect()  # A wrong address or login fails here, not in the browser
     mode = {None: "auto", True: "read-write", False: "read-only"}[allow_changes]
     with stop_event() as stop, serving(cluster.settings, http, mode=mode) as url:
         say(f"console at {url}", to=sys.stdout)

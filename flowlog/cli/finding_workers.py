@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from flowlog.client.cluster import probe
+from flowlog.client.mismatch import probe
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.activity.reading import read_apps
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -74,9 +73,9 @@ def list_command(
 
     chosen = options.current()
     longer_than_ms = None if longer_than is None else round(longer_than * 1000)
-    with _admin(chosen) as admin:
-        listed = admin.list_transactions(Filters(states, producer_ids, longer_than_ms, pattern))
-        rows = sorted((row._asdict() for row in listed), key=lambda row: row["transactional_id"])
+    admin = _admin(chosen)
+    listed = admin.list_transactions(Filters(states, producer_ids, longer_than_ms, pattern))
+    rows = sorted((row._asdict() for row in listed), key=lambda row: row["transactional_id"])
     emit(chosen, LIST_COLUMNS, rows)
 
 
@@ -85,8 +84,8 @@ def list_command(
 def describe_command(transactional_id: str) -> None:
     """Show a transactional id's producer, and the partitions of its transaction."""
     chosen = options.current()
-    with _admin(chosen) as admin:
-        found = admin.describe(transactional_id)
+    admin = _admin(chosen)
+    found = admin.describe(transactional_id)
     partitions = [{"topic": topic, "partition": index} for topic, index in found.partitions]
     age_s = None
     if found.started_ms is not None and partitions:
@@ -112,8 +111,8 @@ def describe_command(transactional_id: str) -> None:
 def describe_producers_command(topic: str, partition: int | None) -> None:
     """Show the producers that a topic's partitions remember, and their open transactions."""
     chosen = options.current()
-    with _admin(chosen) as admin:
-        rows = [_producer_row(state) for state in _producers(admin, topic, partition)]
+    admin = _admin(chosen)
+    rows = [_producer_row(state) for state in _producers(admin, topic, partition)]
     emit(chosen, PRODUCER_COLUMNS, rows)
 
 
@@ -131,8 +130,8 @@ def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
     """Find transactions that no coordinator will end: they block read_committed consumers."""
     chosen = options.current()
     now_ms = SystemClock().now_ms()
-    with _admin(chosen) as admin:
-        found = admin.find_hanging(topics, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
+    admin = _admin(chosen)
+    found = admin.find_hanging(topics, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
     emit(chosen, HANGING_COLUMNS, [_hanging_row(one, now_ms) for one in found])
     if found:
         chosen.note("abort one with: flowlog txn abort TOPIC PARTITION START_OFFSET")
@@ -151,20 +150,18 @@ def abort_command(topic: str, partition: int, start_offset: int, yes: bool, forc
     still be committed in other partitions. It is also required if ACLs may hide the transaction.
     """
     chosen = options.current()
-    with _admin(chosen) as admin:
-        state = admin.abortable((topic, partition), start_offset, force=force)
-        if not yes:
-            confirm(topic, f"aborting it hides its records in {topic}-{partition} permanently")
-        admin.abort(state)
+    admin = _admin(chosen)
+    state = admin.abortable((topic, partition), start_offset, force=force)
+    if not yes:
+        confirm(topic, f"aborting it hides its records in {topic}-{partition} permanently")
+    admin.abort(state)
     chosen.note(f"aborted in {topic}-{partition} from offset {start_offset} on")
 
 
-@contextmanager
-def _admin(chosen: options.Options) -> Iterator[TransactionAdmin]:
+def _admin(chosen: options.Options) -> TransactionAdmin:
     from flowlog.client.transactions import TransactionAdmin
 
-    with closing(TransactionAdmin(chosen.cluster())) as admin:
-        yield admin
+    return TransactionAdmin(chosen.cluster())
 
 
 def _producers(

@@ -1,5 +1,5 @@
-"""Thin, typed helpers over confluent-kafka: settings, admin calls, producing and consuming.
+"""flowlog's client for any Kafka cluster: settings, administration, producing and consuming.
 
-Everything blocks, takes a `Cluster` first and returns plain dataclasses; librdkafka's errors come
-out as `ClientError`. Works against any Kafka that librdkafka speaks to, not only flowlog.
+The functions block, take a `Cluster` first, return plain dataclasses and raise `ClientError`.
+`direct` speaks the protocol, and `fallback` uses librdkafka where that cannot.
 """

@@ -11,12 +11,9 @@ from flowlog.acls import Acl, AclFilter
 from flowlog.wire import messages
 
 from .cluster_admin import ClusterAdmin
-from .errors import ClientError
+from .errors import ClientError, refusal
 from .permissions import Permission
-from .settings import Address
-from .wire_client import check
 
-METADATA, DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_CONFIGS = 3, 29, 30, 31, 32
 VERSIONS: Final = (1, 3)
 BROKER: Final = 4
 AT_ONCE: Final = 1000
@@ -36,7 +33,7 @@ class AclAdmin(ClusterAdmin):
     def acls(self) -> list[Acl]:
         """Every entry, sorted by resource."""
         request = messages.describe_acls.DescribeAclsRequest(**_filter_fields(AclFilter()))
-        response = self._call(DESCRIBE_ACLS, VERSIONS, request)
+        response = self._send(request)
         _check(response, "list the ACLs", needs="Describe")
         return sorted(
             Acl(
@@ -59,7 +56,7 @@ class AclAdmin(ClusterAdmin):
         for row in rows:
             row["resource_pattern_type"] = row.pop("pattern_type")
         request = m.CreateAclsRequest(creations=[m.AclCreation(**row) for row in rows])
-        results = self._call(CREATE_ACLS, VERSIONS, request).results
+        results = self._send(request).results
         for acl, result in zip(acls, results, strict=True):
             _check(result, f"add the ACL '{acl}'", needs="Alter")
 
@@ -69,24 +66,26 @@ class AclAdmin(ClusterAdmin):
         for start in range(0, len(acls), AT_ONCE):
             part = acls[start : start + AT_ONCE]
             filters = [m.DeleteAclsFilter(**_filter_fields(AclFilter(*acl))) for acl in part]
-            response = self._call(DELETE_ACLS, VERSIONS, m.DeleteAclsRequest(filters=filters))
+            response = self._send(m.DeleteAclsRequest(filters=filters))
             for acl, result in zip(part, response.filter_results, strict=True):
                 for outcome in result, *result.matching_acls:
                     _check(outcome, f"remove the ACL '{acl}'", needs="Alter")
 
+    def _send(self, request: Any) -> Any:
+        """The caller checks the rows: an error should name its ACL."""
+        of_rows = set(ErrorCode) - {ErrorCode.not_controller}
+        return self._ask(request, VERSIONS, "change the ACLs", tolerated=of_rows)
+
     def authorizer_settings(self) -> AuthorizerSettings:
         """Those of one broker. Apache Kafka hides them, and flowlog asks for DescribeConfigs."""
-        listing = self._call(METADATA, (1, 9), messages.metadata.MetadataRequest(topics=()))
-        broker, m = listing.brokers[0], messages.describe_configs
+        broker, m = self._wire.metadata(()).brokers[0], messages.describe_configs
         resource = m.DescribeConfigsResource(
             resource_type=BROKER,
             resource_name=str(broker.node_id),
             configuration_keys=(SUPER_USERS, ALLOW_EVERYONE),
         )
         request = m.DescribeConfigsRequest(resources=(resource,))
-        response = self._wire.call(
-            Address(broker.host, broker.port), DESCRIBE_CONFIGS, (1, 4), request
-        )
+        response = self._wire.call(broker.node_id, request, (1, 4))
         values = {row.name: row.value for row in response.results[0].configs}
         users, is_open = values.get(SUPER_USERS), values.get(ALLOW_EVERYONE)
         return AuthorizerSettings(
@@ -109,4 +108,5 @@ def _check(outcome: Any, action: str, *, needs: str) -> None:
             code="NO_AUTHORIZER",
             hint="set authorizer.class.name and super.users on every broker",
         )
-    check(outcome.error_code, action, outcome.error_message, needs=[Permission(needs, "cluster")])
+    if code := outcome.error_code:
+        raise refusal(code, action, outcome.error_message, needs=[Permission(needs, "cluster")])

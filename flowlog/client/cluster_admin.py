@@ -4,51 +4,44 @@ from __future__ import annotations
 
 import functools
 import shlex
-import socket
-import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.wire import messages
-from flowlog.wire.set_aside import decode_set_aside
 
-from .direct.connection import API_VERSIONS, Range
-from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
+from .configs import Changes, ResourceKind, alter_request
+from .direct.brokers import ANY
+from .direct.rows import checking, grouped, topic_rows
+from .errors import (
+    TIMED_OUT,
+    ClientError,
+    UnreachableError,
+    is_transient,
+    refusal,
+)
+from .log_dirs import describe_log_dirs
+from .mismatch import probe
 from .permissions import Permission
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
-from .wire_client import PICK_S, WireClient, check
+from .wire_client import WireClient
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
-METADATA, ELECT_LEADERS, REASSIGN, LIST_MOVES = 3, 43, 45, 46
-DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER, DESCRIBE_PARTITIONS = 55, 60, 64, 75
-ALTER_SETTINGS, VOTE, ADD_VOTER, REMOVE_VOTER = 44, 52, 80, 81
-DESCRIBE_LOG_DIRS: Final = 35
-ALL_BROKERS: Final = (4, "")
-"""The type and name of the resource that has the settings of all brokers."""
-TOPIC_RESOURCE: Final = 2
-SET, DELETE = 0, 1
+VOTE: Final = 52
+ALL_BROKERS: Final = (ResourceKind.BROKER, "")
 SIDES: Final = ("leader", "follower")
 METADATA_LOG: Final = "__cluster_metadata"
 VOTERS_LISTENER: Final = "CONTROLLER"
 """Apache Kafka's name for the controller listener."""
-NOT_CONTROLLER: Final = "NOT_CONTROLLER"
 VOTERS_UNSETTLED: Final = (
-    *(NOT_CONTROLLER, "NOT_LEADER_OR_FOLLOWER"),  # The controller changed.
-    *("NODE_NOT_FOUND", "REQUEST_TIMED_OUT"),  # It has not heard from a node yet.
+    *("NODE_NOT_FOUND", TIMED_OUT),  # The controller has not heard from a node yet.
     *("DUPLICATE_VOTER", "VOTER_NOT_FOUND"),  # An earlier attempt has succeeded.
 )
-RETRY_S: Final = 0.1
-DESCRIBING: Final = (Permission("Describe", "cluster"),)
-ALTERING: Final = (Permission("Alter", "cluster"),)
-NO_CONTROLLER: Final = frozenset({TIMED_OUT, CANNOT_CONNECT, "NOT_LEADER_OR_FOLLOWER"})
-"""The errors that controller requests get while there is no active controller."""
+DESCRIBING: Final = Permission("Describe", "cluster")
+ALTERING: Final = Permission("Alter", "cluster")
 LOST_DIRECTORY: Final = UUID(int=2)
 """The directory id of a new node until it may vote; Apache Kafka lists it for minutes."""
 SILENT_MS: Final = 10_000
@@ -187,56 +180,18 @@ class ClusterState:
         return Problem("broker-away", f"broker {broker.node_id}", detail)
 
 
-_Method = Callable[Concatenate["ClusterAdmin", P], R]
-
-
-def _retried(*codes: str) -> Callable[[_Method[P, R]], _Method[P, R]]:
-    """Repeat a method after these errors, until the timeout. It must be safe to call twice."""
-
-    def decorate(method: _Method[P, R]) -> _Method[P, R]:
-        @functools.wraps(method)
-        def retrying(admin: ClusterAdmin, /, *arguments: P.args, **options: P.kwargs) -> R:
-            deadline_s = time.monotonic() + admin.timeout_s
-            while True:
-                try:
-                    return method(admin, *arguments, **options)
-                except ClientError as error:
-                    if error.code not in codes or time.monotonic() > deadline_s:
-                        raise
-                time.sleep(RETRY_S)
-
-        return retrying
-
-    return decorate
-
-
 class ClusterAdmin:
-    """Sends requests to the first reachable broker, which forwards controller requests."""
+    """Sends requests to any broker, which forwards controller requests."""
 
     def __init__(self, settings: ClientSettings) -> None:
         """Nothing connects yet. All calls raise `ClientError`."""
-        self._settings = settings
         self._wire = WireClient(settings)
         self.timeout_s = settings.timeout_s
+        self._timeout_ms = int(self.timeout_s * 1000)
+        self._ask = functools.partial(self._wire.ask, ANY)
 
     def close(self) -> None:
         self._wire.close()
-
-    def _call(self, api_key: int, versions: Range, request: Any) -> Any:
-        addresses, not_serving = list(self._settings.addresses()), None
-        while True:
-            address = self._wire.pick(addresses)
-            addresses.remove(address)
-            try:
-                return self._wire.call(address, api_key, versions, request)
-            except ClientError as error:
-                self._wire.close()
-                if error.code != CANNOT_CONNECT:
-                    raise
-                if isinstance(error, NotServingError):
-                    not_serving = error  # It says more than a refused connection.
-                if not addresses:
-                    raise not_serving or error from None
 
     def problems(self, now_ms: int) -> list[Problem]:
         """The health problems, including those that only each broker itself can show."""
@@ -244,34 +199,27 @@ class ClusterAdmin:
         found = state.problems(now_ms)
         for broker in state.brokers:
             if not broker.is_away:
-                host, port = broker.address.host, broker.address.port
                 try:
-                    socket.create_connection((host, port), PICK_S).close()
-                except OSError as error:
-                    detail = f"cannot connect to {broker.address}, which it advertises: {error}"
-                    found.append(Problem("unreachable", f"broker {broker.node_id}", detail))
-                    continue
-                try:
+                    probe((broker.address,))
                     found += self.set_aside_on(broker)
                 except ClientError as error:
-                    self._wire.close()
-                    found.append(Problem("unreachable", f"broker {broker.node_id}", str(error)))
+                    whose = ", which it advertises" if isinstance(error, UnreachableError) else ""
+                    found.append(
+                        Problem("unreachable", f"broker {broker.node_id}", f"{error}{whose}")
+                    )
         return found
 
     def set_aside_on(self, broker: Broker) -> list[Problem]:
         """Records that this broker has kept, because their partition's leader lacks them."""
-        request = messages.describe_log_dirs.DescribeLogDirsRequest(topics=())
-        response = self._wire.call(broker.address, DESCRIBE_LOG_DIRS, (1, 4), request)
-        check(response.error_code, "describe the data directories", needs=DESCRIBING)
         return [
             Problem(
                 "set-aside",
                 f"{one.topic}-{one.partition}",
                 f"its leader lacks offsets {one.start_offset} to {one.end_offset - 1}. On broker"
-                f" {broker.node_id}: flowlog log aside export {shlex.quote(f'{row.log_dir}/{one.folder}')}",
+                f" {broker.node_id}: flowlog log aside export {shlex.quote(f'{row.path}/{one.folder}')}",
             )
-            for row in response.results
-            for one in decode_set_aside(row.set_aside)
+            for row in describe_log_dirs(self._wire, broker.address, {})
+            for one in row.set_aside
         ]
 
     def describe(self, partitions: Sequence[PartitionState] | None = None) -> ClusterState:
@@ -282,12 +230,11 @@ class ClusterAdmin:
         try:
             quorum, moves = self.quorum(), tuple(self.moves())
         except ClientError as error:
-            if error.code not in NO_CONTROLLER:
+            if not (self._wire.has_connected and is_transient(error)):
                 raise
             quorum, moves = None, ()
         request = messages.describe_cluster.DescribeClusterRequest(include_fenced_brokers=True)
-        cluster = self._call(DESCRIBE_CLUSTER, (0, 2), request)
-        check(cluster.error_code, "describe the cluster", cluster.error_message, needs=DESCRIBING)
+        cluster = self._ask(request, (0, 2), "describe the cluster", DESCRIBING)
         brokers = sorted(
             Broker(row.broker_id, Address(row.host, row.port), row.rack, row.is_fenced)
             for row in cluster.brokers
@@ -303,12 +250,12 @@ class ClusterAdmin:
         )
 
     def _partitions(self) -> list[PartitionState]:
-        metadata = self._call(METADATA, (1, 12), messages.metadata.MetadataRequest(topics=None))
+        metadata = self._wire.call(ANY, messages.metadata.MetadataRequest(topics=None), (1, 12))
         return sorted(
             PartitionState(
                 topic.name,
                 row.partition_index,
-                _node(row.leader_id),
+                _known(row.leader_id),
                 tuple(row.replica_nodes),
                 tuple(row.isr_nodes),
             )
@@ -345,7 +292,7 @@ class ClusterAdmin:
         while True:
             request = m.DescribeTopicPartitionsRequest(topics=named, cursor=cursor)
             try:
-                page = self._call(DESCRIBE_PARTITIONS, (0, 0), request)
+                page = self._wire.call(ANY, request, (0, 0))
             except ClientError as error:
                 if error.code == "UNSUPPORTED_VERSION":
                     return
@@ -362,10 +309,11 @@ class ClusterAdmin:
         topic = m.TopicData(
             topic_name=METADATA_LOG, partitions=(m.PartitionData(partition_index=0),)
         )
-        response = self._call(DESCRIBE_QUORUM, (0, 2), m.DescribeQuorumRequest(topics=(topic,)))
-        check(response.error_code, "describe the quorum", response.error_message, needs=DESCRIBING)
-        row = response.topics[0].partitions[0]
-        check(row.error_code, "describe the quorum", row.error_message, needs=DESCRIBING)
+        request, check = (
+            m.DescribeQuorumRequest(topics=[topic]),
+            checking("describe the quorum", DESCRIBING),
+        )
+        row = self._wire.call(ANY, request, (0, 2), check).topics[0].partitions[0]
         members = [(True, state) for state in row.current_voters]
         members += [
             (False, state)
@@ -389,14 +337,12 @@ class ClusterAdmin:
             ),
         )
 
-    @_retried(NOT_CONTROLLER)
     def moves(self) -> list[Move]:
         """The reassignments in progress."""
         request = messages.list_partition_reassignments.ListPartitionReassignmentsRequest(
             timeout_ms=self._timeout_ms, topics=None
         )
-        response = self._call(LIST_MOVES, (0, 0), request)
-        check(response.error_code, "list reassignments", response.error_message, needs=DESCRIBING)
+        response = self._ask(request, (0, 0), "list reassignments", DESCRIBING)
         return [
             Move(
                 topic.name,
@@ -408,32 +354,16 @@ class ClusterAdmin:
             for row in topic.partitions
         ]
 
-    @_retried(NOT_CONTROLLER)
     def reassign(self, wanted: Mapping[TopicPartition, Replicas | None]) -> None:
         """Start reassignments; None cancels a partition's reassignment."""
         m = messages.alter_partition_reassignments
-        request = m.AlterPartitionReassignmentsRequest(
-            timeout_ms=self._timeout_ms,
-            topics=tuple(
-                m.ReassignableTopic(
-                    name=name,
-                    partitions=tuple(
-                        m.ReassignablePartition(partition_index=index, replicas=wanted[name, index])
-                        for index in indexes
-                    ),
-                )
-                for name, indexes in _by_topic(wanted).items()
-            ),
-        )
-        response = self._call(REASSIGN, (0, 1), request)
-        check(response.error_code, "move partitions", response.error_message, needs=ALTERING)
-        for topic in response.responses:
-            for row in topic.partitions:
-                if row.error_code != ErrorCode.no_reassignment_in_progress:  # Finished meanwhile.
-                    action = f"move {topic.name}-{row.partition_index}"
-                    check(row.error_code, action, row.error_message, needs=ALTERING)
+        row = m.ReassignablePartition
+        rows = ((t, row(partition_index=n, replicas=wanted[t, n])) for t, n in wanted)
+        topics = topic_rows(m.ReassignableTopic, rows)
+        request = m.AlterPartitionReassignmentsRequest(timeout_ms=self._timeout_ms, topics=topics)
+        finished = [ErrorCode.no_reassignment_in_progress]
+        self._ask(request, (0, 1), "move partitions", ALTERING, tolerated=finished)
 
-    @_retried(NOT_CONTROLLER)
     def elect_preferred_leaders(
         self, wanted: Collection[TopicPartition]
     ) -> dict[TopicPartition, str | None]:
@@ -443,12 +373,14 @@ class ClusterAdmin:
             election_type=0,
             topic_partitions=tuple(
                 m.TopicPartitions(topic=name, partitions=tuple(indexes))
-                for name, indexes in _by_topic(wanted).items()
+                for name, indexes in grouped(wanted).items()
             ),
             timeout_ms=self._timeout_ms,
         )
-        response = self._call(ELECT_LEADERS, (0, 2), request)
-        check(response.error_code, "elect leaders", needs=ALTERING)
+        of_rows = set(ErrorCode) - {ErrorCode.not_controller}
+        response = self._ask(request, (0, 2), "elect leaders", tolerated=of_rows)
+        if response.error_code:
+            raise refusal(response.error_code, "elect leaders", needs=[ALTERING])
         outcomes = {}
         for topic in response.replica_election_results:
             for row in topic.partition_result:
@@ -458,27 +390,30 @@ class ClusterAdmin:
                 outcomes[topic.topic, row.partition_id] = None if is_done else reason
         return outcomes
 
-    @_retried(NOT_CONTROLLER)
     def unregister(self, node_id: int) -> None:
         """Unregister a broker that has left."""
         request = messages.unregister_broker.UnregisterBrokerRequest(broker_id=node_id)
-        response = self._call(UNREGISTER, (0, 0), request)
-        check(
-            response.error_code,
-            f"unregister broker {node_id}",
-            response.error_message,
-            needs=ALTERING,
-        )
+        self._ask(request, (0, 0), f"unregister broker {node_id}", ALTERING)
 
     def is_controller(self, address: Address) -> bool:
         """Whether the listener serves Vote requests; Apache Kafka's client listeners do not."""
         request = messages.api_versions.ApiVersionsRequest()
-        served = self._wire.call(address, API_VERSIONS, (0, 0), request).api_keys
+        served = self._wire.call(address, request, (0, 0)).api_keys
         return any(api.api_key == VOTE for api in served)
 
-    @_retried(*VOTERS_UNSETTLED)
     def set_voter(self, node_id: int, address: Address | None) -> None:
         """Make a node a voter at `address`, or with None an observer, unless it is one already."""
+
+        def attempt() -> None:
+            try:
+                self._set_voter(node_id, address)
+            except ClientError as error:
+                error.retriable |= error.code in VOTERS_UNSETTLED
+                raise
+
+        self._wire.retry(attempt)
+
+    def _set_voter(self, node_id: int, address: Address | None) -> None:
         members = [one for one in self.quorum().members if one.node_id == node_id]
         voter = next((one for one in members if one.is_voter), None)
         if address is None:
@@ -500,30 +435,18 @@ class ClusterAdmin:
             voter_directory_id=member.directory_id,
             listeners=(listener,),
         )
-        response = self._call(ADD_VOTER, (0, 1), request)
-        check(
-            response.error_code,
-            f"make node {member.node_id} a voter",
-            response.error_message,
-            needs=ALTERING,
-        )
+        self._ask(request, (0, 1), f"make node {member.node_id} a voter", ALTERING)
 
     def remove_voter(self, member: QuorumMember) -> None:
         """Remove a voter, alive or dead; return once the change is complete."""
         request = messages.remove_raft_voter.request.RemoveRaftVoterRequest(
             cluster_id=None, voter_id=member.node_id, voter_directory_id=member.directory_id
         )
-        response = self._call(REMOVE_VOTER, (0, 0), request)
-        check(
-            response.error_code,
-            f"remove voter {member.node_id}",
-            response.error_message,
-            needs=ALTERING,
-        )
+        self._ask(request, (0, 0), f"remove voter {member.node_id}", ALTERING)
 
     def set_for_all_brokers(self, name: str, value: str) -> None:
         """Change a setting that all brokers share."""
-        self._alter_settings({ALL_BROKERS: {name: value}}, f"set {name}")
+        self._alter_settings({ALL_BROKERS: [(name, value)]}, f"set {name}")
 
     def throttle(self, wanted: Mapping[TopicPartition, Replicas], rate: int) -> None:
         """Limit what each broker sends and receives to fill these replicas, in bytes a second."""
@@ -542,54 +465,17 @@ class ClusterAdmin:
 
     def _set_throttle(self, rate: str | None, listed: Mapping[tuple[str, str], str | None]) -> None:
         """`listed`: the throttled replicas by topic and side."""
-        changes = {ALL_BROKERS: {f"{side}.replication.throttled.rate": rate for side in SIDES}}
-        for (topic, side), text in listed.items():
-            settings = changes.setdefault((TOPIC_RESOURCE, topic), {})
-            settings[f"{side}.replication.throttled.replicas"] = text
-        self._alter_settings(changes, "change the throttle")
+        rates = [(ALL_BROKERS, (f"{side}.replication.throttled.rate", rate)) for side in SIDES]
+        replicas = [
+            ((ResourceKind.TOPIC, topic), (f"{side}.replication.throttled.replicas", text))
+            for (topic, side), text in listed.items()
+        ]
+        self._alter_settings(grouped([*rates, *replicas]), "change the throttle")
 
-    @_retried(NOT_CONTROLLER)
-    def _alter_settings(
-        self, changes: Mapping[tuple[int, str], Mapping[str, str | None]], action: str
-    ) -> None:
-        """`changes`: by type and name of the resource; a value of None deletes the setting."""
-        m = messages.incremental_alter_configs.request
-        resources = tuple(
-            m.AlterConfigsResource(
-                resource_type=kind,
-                resource_name=resource,
-                configs=tuple(
-                    m.AlterableConfig(
-                        name=name, config_operation=DELETE if value is None else SET, value=value
-                    )
-                    for name, value in settings.items()
-                ),
-            )
-            for (kind, resource), settings in changes.items()
-        )
-        request = m.IncrementalAlterConfigsRequest(resources=resources, validate_only=False)
-        for row in self._call(ALTER_SETTINGS, (0, 1), request).responses:
-            if row.error_code != ErrorCode.unknown_topic_or_partition:  # Deleted meanwhile.
-                needs = (
-                    Permission("AlterConfigs", "cluster"),
-                    Permission("AlterConfigs", "topic", row.resource_name),
-                )
-                check(row.error_code, action, row.error_message, needs=needs)
-
-    @property
-    def _timeout_ms(self) -> int:
-        return int(self.timeout_s * 1000)
-
-
-def _by_topic(partitions: Iterable[TopicPartition]) -> dict[str, list[int]]:
-    found: dict[str, list[int]] = {}
-    for topic, index in partitions:
-        found.setdefault(topic, []).append(index)
-    return found
-
-
-def _node(node_id: int) -> int | None:
-    return node_id if node_id >= 0 else None
+    def _alter_settings(self, changes: Changes, action: str) -> None:
+        needs = Permission("AlterConfigs", "cluster"), Permission("AlterConfigs", "topic")
+        deleted = [ErrorCode.unknown_topic_or_partition]
+        self._ask(alter_request(changes), (0, 1), action, *needs, tolerated=deleted)
 
 
 def _known(number: int) -> int | None:

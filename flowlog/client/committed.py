@@ -1,95 +1,78 @@
-"""A group's committed offsets, fetched through a consumer.
-
-The admin client's `list_consumer_group_offsets` is avoided: librdkafka segfaults when the
-coordinator returns NOT_COORDINATOR, as every coordinator briefly does on a new cluster
-(confluentinc/librdkafka#5040).
-"""
+"""The committed offsets of groups. Offsets in open transactions are not waited for."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from contextlib import closing
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+
+from flowlog.errors import FlowlogError
+from flowlog.wire import messages
 
 from .cluster import Cluster
-from .errors import NOT_ALLOWED, client_error, code_of
+from .direct.brokers import GROUP, CoordinatorOf, TopicPart
+from .direct.offset_commit import OffsetEntry, entries_in, offsets_request
+from .direct.rows import grouped
+from .errors import ClientError, is_transient
+from .offsets import Partition
 from .permissions import Permission
-from .settings import new_client
+from .settings import Address
+from .wire_client import without_errors
 
-_FIRST_WAIT_S: Final = 0.5
+Commits = Mapping[Partition, OffsetEntry]
 
 
-def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
-    """confluent-kafka's TopicPartition, with offset and metadata, for each committed partition.
+def committed_entries(
+    cluster: Cluster, group_id: str, parts: Collection[TopicPart] | None = None
+) -> list[OffsetEntry]:
+    """The group's commits for these partitions, or for all that exist.
 
     Raises:
         ClientError: the request timed out or was refused.
     """
-    topics = cluster.metadata().topics
-    partitions = [(name, number) for name, topic in topics.items() for number in topic.partitions]
-    if not partitions:
+    if parts is None:
+        topics = cluster.metadata().topics
+        parts = [(name, number) for name, topic in topics.items() for number in topic.partitions]
+    if not parts:
         return []
-    with closing(OffsetReader(cluster, group_id)) as reader:
-        return reader.entries(partitions)
+    target, request = CoordinatorOf(GROUP, group_id), offsets_request(group_id, parts)
+    action = f"read the offsets of group {group_id!r}"
+    needs = Permission("Describe", "group", group_id), Permission("Describe", "topic")
+    response = cluster.wire.ask(target, request, (1, 7), action, *needs)
+    return [entry for entry in entries_in(response) if entry.offset >= 0]
 
 
-class OffsetReader:
-    """Reads a group's offsets again and again on one connection. It does not join the group."""
+def commits_of_groups(cluster: Cluster, groups: Collection[str]) -> dict[str, Commits]:
+    """Each group's commits. A group is left out if its coordinator is away or refuses.
 
-    def __init__(self, cluster: Cluster, group_id: str) -> None:
-        from confluent_kafka import Consumer
+    Raises:
+        ClientError: a broker does not respond.
+    """
+    found: dict[str, Commits] = {}
+    try:
+        return _ask_together(cluster, groups)
+    except FlowlogError as error:  # Brokers before Kafka 3.0, or a login that only librdkafka has.
+        if isinstance(error, ClientError) and is_transient(error):
+            raise
+    for group in groups:
+        with suppress(ClientError):
+            found[group] = _by_partition(committed_entries(cluster, group))
+    return found
 
-        self._cluster = cluster
-        self._group_id = group_id
-        own = {
-            "group.id": group_id,
-            "enable.auto.commit": False,
-            # Do not wait for the pending offsets of open transactions.
-            "isolation.level": "read_uncommitted",
-        }
-        self._consumer: Any = new_client(Consumer, cluster.settings.librdkafka(own))
 
-    def entries(self, partitions: Collection[tuple[str, int]]) -> list[Any]:
-        """Like `committed_entries`, for these topics and partitions."""
-        found = self._cluster.retry(lambda: self._fetch(partitions))
-        return [entry for entry in found if entry.offset >= 0]
+def _ask_together(cluster: Cluster, groups: Collection[str]) -> dict[str, Commits]:
+    """One request for each coordinator."""
+    m = messages.offset_fetch.request
+    located = cluster.wire.coordinators(GROUP, groups)
+    rows = grouped(
+        (address, m.OffsetFetchRequestGroup(group_id=group, topics=None))
+        for group, address in located.items()
+        if isinstance(address, Address)
+    )
+    requests = {address: m.OffsetFetchRequest(groups=own) for address, own in rows.items()}
+    responses = without_errors(cluster.wire.call_each(requests, (8, 9))).values()
+    answered = (group for one in responses for group in one.groups if not group.error_code)
+    return {group.group_id: _by_partition(entries_in(group)) for group in answered}
 
-    def close(self) -> None:
-        """Close the connection."""
-        self._consumer.close()
 
-    def _fetch(self, partitions: Collection[tuple[str, int]]) -> list[Any]:
-        from confluent_kafka import KafkaException, TopicPartition
-
-        action = f"read the offsets of group {self._group_id!r}"
-        needs = [Permission("Describe", "group", self._group_id)]
-        wanted = [TopicPartition(*partition) for partition in partitions]
-        try:
-            found: list[Any] = self._committed(wanted)
-        except KafkaException as error:
-            raise client_error(error.args[0], action, needs=needs) from None
-        for entry in found:
-            if entry.error is not None:
-                raise client_error(
-                    entry.error,
-                    action,
-                    needs=[*needs, Permission("Describe", "topic", entry.topic)],
-                )
-        return found
-
-    def _committed(self, wanted: list[Any]) -> list[Any]:
-        """A denied group shows only in `poll`, while the call times out. So short waits come first."""
-        from confluent_kafka import KafkaException
-
-        left_s, wait_s = self._cluster.timeout_s, _FIRST_WAIT_S
-        while True:
-            is_last = left_s - wait_s < self._cluster.timeout_s / 2
-            try:
-                return list(self._consumer.committed(wanted, timeout=left_s if is_last else wait_s))
-            except KafkaException as error:
-                while (event := self._consumer.poll(0)) is not None:
-                    if code_of(event.error()) == NOT_ALLOWED:
-                        raise KafkaException(event.error()) from None
-                if is_last or error.args[0].name() != "_TIMED_OUT":
-                    raise
-            left_s, wait_s = left_s - wait_s, 2 * wait_s
+def _by_partition(entries: Iterable[OffsetEntry]) -> Commits:
+    return {Partition(one.topic, one.partition): one for one in entries if one.offset >= 0}

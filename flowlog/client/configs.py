@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import Enum
 from typing import Any, Final
 
+from flowlog.wire import messages
+
 from .cluster import Cluster
+from .direct.brokers import ANY, Target
 from .errors import ClientError, is_transient
 from .permissions import Permission
 
@@ -33,6 +36,11 @@ class ResourceKind(Enum):
     GROUP = "group"
 
 
+_TYPES: Final = {ResourceKind.TOPIC: 2, ResourceKind.BROKER: 4, ResourceKind.GROUP: 32}
+Changes = Mapping[tuple[ResourceKind, str], Iterable[tuple[str, str | None]]]
+"""By resource; a value of None puts the setting back to its default."""
+
+
 @dataclass(frozen=True, slots=True)
 class Setting:
     """One setting as the broker shows it; `value` is None where it is secret or unset."""
@@ -47,14 +55,15 @@ class Setting:
 
 def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[Setting, ...]:
     """The resource's settings, those that differ from the default first, then by name."""
-    resource = _resource(kind, name)
-
-    def fetch() -> Any:
-        futures = cluster.admin.describe_configs([resource], request_timeout=cluster.timeout_s)
-        action = f"read the settings of {kind.value} {name!r}"
-        return cluster.wait(futures[resource], action, _permission("DescribeConfigs", kind, name))
-
-    settings = [_setting(entry) for entry in cluster.retry(fetch).values()]
+    m = messages.describe_configs.request
+    row = m.DescribeConfigsResource(
+        resource_type=_TYPES[kind], resource_name=name, configuration_keys=None
+    )
+    request = m.DescribeConfigsRequest(resources=[row])
+    action = f"read the settings of {kind.value} {name!r}"
+    needed = _permission("DescribeConfigs", kind, name)
+    [found] = cluster.wire.ask(_target(kind, name), request, (1, 4), action, needed).results
+    settings = map(_setting, found.configs)
     return tuple(sorted(settings, key=lambda setting: (setting.is_default, setting.name)))
 
 
@@ -87,26 +96,28 @@ def alter_settings(
     Raises:
         ClientError: the broker refuses; an unknown name gets the closest one as hint.
     """
-    from confluent_kafka.admin import AlterConfigOpType, ConfigEntry
-
-    changes = [
-        ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
-        for key, value in to_set.items()
-    ]
-    changes += [
-        ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE) for key in to_reset
-    ]
-    resource = _resource(kind, name, changes)
-    futures = cluster.admin.incremental_alter_configs(
-        [resource], request_timeout=cluster.timeout_s, validate_only=validate_only
-    )
+    request = alter_request({(kind, name): [*to_set.items(), *((key, None) for key in to_reset)]})
+    request.validate_only = validate_only
+    action = f"change the settings of {kind.value} {name!r}"
+    needed = _permission("AlterConfigs", kind, name)
     try:
-        action = f"change the settings of {kind.value} {name!r}"
-        cluster.wait(futures[resource], action, _permission("AlterConfigs", kind, name))
+        cluster.wire.ask(_target(kind, name), request, (0, 1), action, needed)
     except ClientError as error:
         if error.code == "INVALID_CONFIG":
             error.hint = _closest_setting(cluster, kind, name, [*to_set, *to_reset]) or error.hint
         raise
+
+
+def alter_request(changes: Changes) -> Any:
+    m, resources = messages.incremental_alter_configs.request, []
+    for (kind, name), pairs in changes.items():
+        rows = [
+            m.AlterableConfig(name=n, value=v, config_operation=int(v is None)) for n, v in pairs
+        ]
+        resources.append(
+            m.AlterConfigsResource(resource_type=_TYPES[kind], resource_name=name, configs=rows)
+        )
+    return m.IncrementalAlterConfigsRequest(resources=resources)
 
 
 def _closest_setting(cluster: Cluster, kind: ResourceKind, name: str, keys: list[str]) -> str:
@@ -124,18 +135,17 @@ def _permission(operation: str, kind: ResourceKind, name: str) -> Permission:
     return Permission(operation, "topic" if kind is ResourceKind.TOPIC else "group", name)
 
 
-def _resource(kind: ResourceKind, name: str, changes: Sequence[Any] | None = None) -> Any:
-    from confluent_kafka.admin import ConfigResource, ResourceType
-
-    return ConfigResource(ResourceType[kind.name], name, incremental_configs=changes)
+def _target(kind: ResourceKind, name: str) -> Target:
+    """Only a broker itself knows all of its settings."""
+    return int(name) if kind is ResourceKind.BROKER and name.isdecimal() else ANY
 
 
 def _setting(entry: Any) -> Setting:
     return Setting(
         name=entry.name,
         value=entry.value,
-        source=_SOURCES.get(int(entry.source), "unknown"),
-        is_default=bool(entry.is_default),
-        is_read_only=bool(entry.is_read_only),
+        source=_SOURCES.get(entry.config_source, "unknown"),
+        is_default=_SOURCES.get(entry.config_source) == "default",
+        is_read_only=bool(entry.read_only),
         is_sensitive=bool(entry.is_sensitive),
     )

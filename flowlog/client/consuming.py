@@ -179,7 +179,7 @@ def _consumer(
 ) -> Any:
     from confluent_kafka import Consumer
 
-    cluster.admin  # noqa: B018 - connect first: a consumer would retry forever, silently
+    cluster.connect()  # Connect first: a consumer would retry forever, silently
     own = {
         "topic.metadata.refresh.interval.ms": 10_000,  # Finds new partitions.
         **callbacks,

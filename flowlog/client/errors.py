@@ -1,23 +1,25 @@
-"""What librdkafka reports, as errors that a person can act on.
+"""What brokers and librdkafka report, as errors that a person can act on.
 
-`KafkaError` and `KafkaException` of confluent-kafka stay inside this package: `client_error` turns
-them into a `ClientError` with a stable code, a hint and a command to try.
+`refusal` and `client_error` make a `ClientError` with a stable code, a hint and a command to try.
+`KafkaError` and `KafkaException` of confluent-kafka stay inside this package.
 """
 
 from __future__ import annotations
 
 import re
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.errors import FlowlogError
 
 from .permissions import Permission
+from .remedies import has_remedy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from confluent_kafka import KafkaError
+    from kio.schema.errors import ErrorCode
 
 CANNOT_CONNECT: Final = "CANNOT_CONNECT"
 AUTH_FAILED: Final = "AUTH_FAILED"
@@ -30,7 +32,8 @@ GROUP_NOT_FOUND: Final = "GROUP_NOT_FOUND"
 GROUP_NOT_EMPTY: Final = "GROUP_NOT_EMPTY"
 NO_COORDINATOR: Final = "COORDINATOR_NOT_AVAILABLE"
 ACCESS_ERRORS: Final = (AUTH_FAILED, NOT_ALLOWED, PROTOCOL_MISMATCH, TLS_FAILED)
-_NO_LEADER: Final = "NOENT"  # librdkafka's code for it in offset lookups
+UNSUPPORTED: Final = "UNSUPPORTED_VERSION"
+WRONG_CLUSTER: Final = "WRONG_CLUSTER"
 
 # librdkafka's own names begin with an underscore; the others are the protocol's.
 _CODES: Final[Mapping[str, str]] = {
@@ -51,6 +54,7 @@ _CODES: Final[Mapping[str, str]] = {
     "_MSG_TIMED_OUT": TIMED_OUT,
     "REQUEST_TIMED_OUT": TIMED_OUT,
     "UNKNOWN_TOPIC_OR_PART": TOPIC_NOT_FOUND,
+    "UNKNOWN_TOPIC_OR_PARTITION": TOPIC_NOT_FOUND,
     "_UNKNOWN_TOPIC": TOPIC_NOT_FOUND,
     "_UNKNOWN_PARTITION": "PARTITION_NOT_FOUND",
     "UNKNOWN_TOPIC_ID": TOPIC_NOT_FOUND,
@@ -58,26 +62,14 @@ _CODES: Final[Mapping[str, str]] = {
     "NON_EMPTY_GROUP": GROUP_NOT_EMPTY,
     "TOPIC_EXCEPTION": "INVALID_TOPIC",
     "MSG_SIZE_TOO_LARGE": "RECORD_TOO_LARGE",
+    "MESSAGE_TOO_LARGE": "RECORD_TOO_LARGE",
+    "INVALID_TOPIC_EXCEPTION": "INVALID_TOPIC",
+    "_NOENT": "LEADER_NOT_AVAILABLE",  # in offset lookups
     "_INVALID_ARG": "CONFIG",
 }
 
 _CUT_OFF: Final = re.compile("failed: Local: (Timed out|Broker transport failure|Broker handle)")
 """librdkafka reports a login that got no answer like one that was refused."""
-
-_WHILE_MOVING: Final = (
-    "NOT_LEADER_FOR_PARTITION",
-    "LEADER_NOT_AVAILABLE",
-    "OFFSET_NOT_AVAILABLE",
-    "REPLICA_NOT_AVAILABLE",
-    "FENCED_LEADER_EPOCH",
-    "UNKNOWN_LEADER_EPOCH",
-    "_DESTROY_BROKER",
-    "NOT_COORDINATOR",
-    "COORDINATOR_NOT_AVAILABLE",
-    "COORDINATOR_LOAD_IN_PROGRESS",
-)
-"""Returned while a partition's leader or a group's coordinator changes. librdkafka passes them on
-without marking them retriable."""
 
 _HINTS: Final[Mapping[str, str]] = {
     CANNOT_CONNECT: "is a broker running there, and does it advertise an address you can reach?",
@@ -136,9 +128,22 @@ class NotServingError(ClientError):
         self.try_command = ""
 
 
+class UnreachableError(ClientError):
+    """These addresses accept no TCP connection."""
+
+    def __init__(self, reasons: Mapping[Any, Exception]) -> None:
+        def why(error: Exception) -> str:
+            text = getattr(error, "strerror", None) or str(error)
+            return "no response" if isinstance(error, TimeoutError) else text.lower()
+
+        listed = ", ".join(f"{address} ({why(error)})" for address, error in reasons.items())
+        super().__init__(f"cannot connect to {listed}", code=CANNOT_CONNECT)
+        self.reasons = reasons
+
+
 def is_transient(error: ClientError) -> bool:
     """Whether the error may be caused by a broker that is down or starting."""
-    return error.retriable or error.code in (CANNOT_CONNECT, TIMED_OUT, _NO_LEADER)
+    return error.retriable or error.code in (CANNOT_CONNECT, TIMED_OUT)
 
 
 def code_of(error: KafkaError) -> str:
@@ -186,8 +191,24 @@ def client_error(
         f"cannot {action}: {_one_line(reason)}",
         code=code_of(error),
         hint=hint,
-        retriable=error.retriable() or error.name() in _WHILE_MOVING,
+        retriable=error.retriable() or _is_retriable(code_of(error)),
     )
+
+
+def refusal(
+    error: ErrorCode, action: str, message: str | None = None, *, needs: Sequence[Permission] = ()
+) -> ClientError:
+    """Like `client_error`, for a code in a response."""
+    name = error.name.upper()
+    code, reason = _CODES.get(name, name), _one_line(message or error.name.replace("_", " "))
+    return denial(name, action, needs) or ClientError(
+        f"cannot {action}: {reason}", code=code, retriable=_is_retriable(code)
+    )
+
+
+def _is_retriable(code: str) -> bool:
+    """Only a caller knows whether its topic should exist, and whether a lost request may be repeated."""
+    return has_remedy(code) and code not in (TOPIC_NOT_FOUND, CANNOT_CONNECT, TIMED_OUT)
 
 
 def denial(name: str, action: str, needs: Sequence[Permission]) -> ClientError | None:

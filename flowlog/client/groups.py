@@ -6,15 +6,22 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from flowlog.wire import messages
+
 from .cluster import Cluster
 from .committed import committed_entries
-from .errors import ClientError, client_error, group_not_found
+from .direct.brokers import GROUP, CoordinatorOf
+from .direct.connection import Range
+from .direct.groups.classic import assigned_parts
+from .direct.offset_commit import OffsetEntry, commit_request
+from .errors import GROUP_NOT_FOUND, UNSUPPORTED, ClientError, group_not_found
 from .offsets import Partition
 from .permissions import Permission
+from .settings import Address
 
-_NEVER_S: Final = 3600
-"""librdkafka aborts the process if a coordinator comes back after it has timed out a request for it
-(confluentinc/librdkafka#4605). So `Cluster.wait` keeps the time limit instead."""
+_OF_CONSUMERS: Final = ("", "consumer")
+"""The protocol types of consumer groups. One that only keeps offsets has none."""
+_STATES: Final = {f"{step}Rebalance": f"{step} rebalancing" for step in ("Preparing", "Completing")}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,17 +59,14 @@ class GroupDetail:
 def list_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
     """All groups that the coordinators know, by name."""
     found = cluster.ask_coordinators("__consumer_offsets", lambda: _listed(cluster))
-    summaries = [GroupSummary(g.group_id, _word(g.state), _word(g.type)) for g in found]
+    summaries = [GroupSummary(g.group_id, _word(g.group_state), _word(g.group_type)) for g in found]
     return tuple(sorted(summaries, key=lambda summary: summary.group_id))
 
 
 def _listed(cluster: Cluster) -> Any:
-    future = cluster.admin.list_consumer_groups(request_timeout=cluster.timeout_s)
-    listed = cluster.wait(future, "list groups")
-    if listed.errors:  # The groups of that broker would be missing.
-        cluster.reconnect()
-        raise client_error(listed.errors[0], "list the groups of all brokers")
-    return listed.valid
+    request = messages.list_groups.ListGroupsRequest()
+    responses = cluster.wire.ask_brokers(request, (0, 5), "list the groups of all brokers").values()
+    return [g for one in responses for g in one.groups if g.protocol_type in _OF_CONSUMERS]
 
 
 def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
@@ -71,35 +75,52 @@ def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
     Raises:
         ClientError: GROUP_NOT_FOUND; also for a dead group.
     """
-
-    def fetch() -> Any:
-        futures = cluster.admin.describe_consumer_groups([group_id], request_timeout=_NEVER_S)
-        return cluster.wait(
-            futures[group_id],
-            f"describe group {group_id!r}",
-            Permission("Describe", "group", group_id),
-            margin_s=0,
+    found = None
+    if cluster.wire.is_direct:  # Else librdkafka tries both protocols.
+        request = messages.consumer_group_describe.ConsumerGroupDescribeRequest(
+            group_ids=[group_id]
         )
-
-    try:
-        found = cluster.retry(fetch)
-    except ClientError as error:
-        if error.code == "GROUP_NOT_FOUND":
-            raise _unknown(cluster, group_id) from None
-        raise
-    if _word(found.state) == "dead":
+        found = group_detail(cluster, group_id, "consumer", request, (0, 1))
+    classic = messages.describe_groups.DescribeGroupsRequest(groups=[group_id])
+    found = found or group_detail(cluster, group_id, "classic", classic, (0, 5))
+    if found is None:
         raise _unknown(cluster, group_id)
-    members = sorted((_member(member) for member in found.members), key=lambda m: m.member_id)
+    return found
+
+
+def group_detail(
+    cluster: Cluster, group_id: str, kind: str, request: Any, versions: Range
+) -> GroupDetail | None:
+    """Send the request that describes one kind of group. None if there is no such group."""
+    try:
+        [row] = ask_group(cluster, group_id, request, versions, "describe", "Describe").groups
+    except ClientError as error:
+        if error.code in (GROUP_NOT_FOUND, UNSUPPORTED):
+            return None
+        raise
+    if _word(row.group_state) == "dead" or getattr(row, "protocol_type", "") not in _OF_CONSUMERS:
+        return None
+    node = (
+        getattr(row, "coordinator", None) or cluster.wire.coordinators(GROUP, [group_id])[group_id]
+    )
     return GroupDetail(
         group_id=group_id,
-        state=_word(found.state),
-        type=_word(found.type),
-        assignor=str(found.partition_assignor or ""),
-        coordinator=f"{found.coordinator.host}:{found.coordinator.port}"
-        if found.coordinator
-        else "",
-        members=tuple(members),
+        state=_word(row.group_state),
+        type=_word(getattr(row, "group_type", kind)),
+        assignor=row.protocol_data if kind == "classic" else row.assignor_name,
+        coordinator="" if isinstance(node, ClientError) else str(Address(node.host, node.port)),
+        members=tuple(sorted(map(_member, row.members), key=lambda one: one.member_id)),
     )
+
+
+def ask_group(
+    cluster: Cluster, group_id: str, request: Any, versions: Range, verb: str, operation: str
+) -> Any:
+    """Ask the group's coordinator. `operation`: what the ACLs must allow on the group."""
+    needs = Permission(operation, "group", group_id), Permission(operation, "topic")
+    target, action = CoordinatorOf(GROUP, group_id), f"{verb} group {group_id!r}"
+    is_repeatable = operation != "Delete"
+    return cluster.wire.ask(target, request, versions, action, *needs, is_repeatable=is_repeatable)
 
 
 def committed_offsets(cluster: Cluster, group_id: str) -> dict[Partition, int]:
@@ -123,38 +144,20 @@ def alter_offsets(
     Raises:
         ClientError: GROUP_NOT_EMPTY if it has members.
     """
-    from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
-
     notes = metadata or {}
-    entries = [
-        TopicPartition(p.topic, p.number, offset, notes.get(p, "")) for p, offset in offsets.items()
-    ]
-    action = f"reset the offsets of group {group_id!r}"
-    futures = cluster.admin.alter_consumer_group_offsets(
-        [ConsumerGroupTopicPartitions(group_id, entries)], request_timeout=_NEVER_S
-    )
+    entries = [OffsetEntry(p.topic, p.number, at, notes.get(p, "")) for p, at in offsets.items()]
+    request = commit_request(entries, (group_id, "", -1, None))
     try:
-        response = cluster.wait(
-            futures[group_id], action, Permission("Read", "group", group_id), margin_s=0
-        )
+        ask_group(cluster, group_id, request, (2, 9), "reset the offsets of", "Read")
     except ClientError as error:
         raise _as_group_not_empty(error, group_id) from None
-    for entry in response.topic_partitions:
-        if entry.error is not None:
-            needs = Permission("Read", "group", group_id), Permission("Read", "topic", entry.topic)
-            raise _as_group_not_empty(client_error(entry.error, action, needs=needs), group_id)
 
 
 def delete_group(cluster: Cluster, group_id: str) -> None:
     """Delete the group and its committed offsets; it must have no members."""
-    futures = cluster.admin.delete_consumer_groups([group_id], request_timeout=_NEVER_S)
+    request = messages.delete_groups.DeleteGroupsRequest(groups_names=[group_id])
     try:
-        cluster.wait(
-            futures[group_id],
-            f"delete group {group_id!r}",
-            Permission("Delete", "group", group_id),
-            margin_s=0,
-        )
+        ask_group(cluster, group_id, request, (0, 2), "delete", "Delete")
     except ClientError as error:
         if error.code == "GROUP_NOT_FOUND":
             raise _unknown(cluster, group_id) from None
@@ -184,18 +187,19 @@ def _unknown(cluster: Cluster, group_id: str) -> ClientError:
     return group_not_found(group_id, names_for_hints(cluster))
 
 
-def _member(member: Any) -> GroupMember:
-    assigned = member.assignment.topic_partitions if member.assignment else []
+def _member(row: Any) -> GroupMember:
+    if hasattr(row, "assignment"):
+        parts = [(t.topic_name, n) for t in row.assignment.topic_partitions for n in t.partitions]
+    else:
+        parts = assigned_parts(row.member_assignment)
     return GroupMember(
-        member_id=member.member_id,
-        instance_id=member.group_instance_id or "",
-        client_id=member.client_id,
-        host=str(member.host).lstrip("/"),
-        partitions=tuple(sorted(Partition(p.topic, p.partition) for p in assigned)),
+        member_id=row.member_id,
+        instance_id=getattr(row, "instance_id", "") or getattr(row, "group_instance_id", "") or "",
+        client_id=row.client_id,
+        host=row.client_host.lstrip("/"),
+        partitions=tuple(Partition(*part) for part in sorted(parts)),
     )
 
 
-def _word(state: Any) -> str:
-    """PREPARING_REBALANCING or ConsumerGroupState.STABLE as lower-case words."""
-    name = "" if state is None else str(getattr(state, "name", state))
-    return name.lower().replace("_", " ")
+def _word(state: str) -> str:
+    return _STATES.get(state, state or "unknown").lower()

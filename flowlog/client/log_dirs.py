@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from contextlib import closing
-from typing import Final, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from flowlog.wire import messages
+from flowlog.wire.set_aside import decode_set_aside
 
+from .errors import refusal
 from .offsets import Partition
-from .settings import Address, ClientSettings
-from .wire_client import WireClient, check
-
-DESCRIBE_LOG_DIRS: Final = 35
+from .permissions import Permission
+from .settings import Address
+from .wire_client import WireClient
 
 
 class LogDir(NamedTuple):
@@ -23,10 +23,12 @@ class LogDir(NamedTuple):
     total_bytes: int | None
     free_bytes: int | None
     sizes: Mapping[Partition, int]
+    set_aside: Sequence[Any]
+    """Records that a flowlog broker has kept, because their leader lacks them."""
 
 
 def describe_log_dirs(
-    settings: ClientSettings, broker: Address, topics: Mapping[str, Collection[int]]
+    wire: WireClient, broker: Address, topics: Mapping[str, Collection[int]]
 ) -> list[LogDir]:
     """The directories, with the sizes of those of these partitions that the broker has.
 
@@ -35,10 +37,11 @@ def describe_log_dirs(
     """
     m = messages.describe_log_dirs
     rows = [m.DescribableLogDirTopic(topic=name, partitions=tuple(topics[name])) for name in topics]
-    with closing(WireClient(settings)) as wire:
-        request = m.DescribeLogDirsRequest(topics=tuple(rows))
-        response = wire.call(broker, DESCRIBE_LOG_DIRS, (1, 4), request)
-    check(response.error_code, "describe the data directories")
+    response = wire.call(broker, m.DescribeLogDirsRequest(topics=rows), (1, 4))
+    if code := response.error_code:
+        raise refusal(
+            code, "describe the data directories", needs=[Permission("Describe", "cluster")]
+        )
     return [
         LogDir(
             row.log_dir,
@@ -51,6 +54,7 @@ def describe_log_dirs(
                 for one in topic.partitions
                 if not one.is_future_key
             },
+            decode_set_aside(row.set_aside),
         )
         for row in response.results
     ]

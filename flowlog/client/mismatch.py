@@ -1,4 +1,4 @@
-"""Finds out why a broker closes the connection, by asking which security protocol it has.
+"""Finds out why a broker cannot be used: nothing listens, or it has another security protocol.
 
 Neither side is told the other's protocol, so a client with the wrong one sees only disconnects.
 The probe sends no credentials, and so need not check the broker's certificate.
@@ -9,12 +9,13 @@ from __future__ import annotations
 import socket
 import ssl
 import struct
+import time
 from contextlib import ExitStack
 from typing import Final
 
 from flowlog.errors import ConfigError
 
-from .errors import PROTOCOL_MISMATCH, ClientError
+from .errors import PROTOCOL_MISMATCH, ClientError, UnreachableError
 from .settings import Address, ClientSettings
 
 PROBE_TIMEOUT_S: Final = 2.0
@@ -41,6 +42,24 @@ def find_mismatch(settings: ClientSettings, address: Address) -> ClientError | N
         found = ("sasl_" if has_login else "") + ("ssl" if with_tls else "plaintext")
         return None if found == own else _mismatch(address, own, found)
     return None
+
+
+def probe(addresses: tuple[Address, ...], timeout_s: float = PROBE_TIMEOUT_S) -> Address:
+    """The first address that accepts a TCP connection.
+
+    Raises:
+        ClientError: CANNOT_CONNECT; none does. Refused ones and unknown hosts fail at once.
+    """
+    reasons: dict[Address, Exception] = {}
+    deadline = time.monotonic() + timeout_s
+    for number, address in enumerate(addresses):
+        left_s = (deadline - time.monotonic()) / (len(addresses) - number)
+        try:
+            socket.create_connection((address.host, address.port), max(0.1, left_s)).close()
+            return address
+        except OSError as error:
+            reasons[address] = error
+    raise UnreachableError(reasons)
 
 
 def is_refusal(error: Exception) -> bool:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import TIMED_OUT, ClientError
-from .permissions import Permission
+from .direct.brokers import TopicPart
+from .direct.rows import list_offsets_request
+from .errors import ClientError
+from .wire_client import without_errors
 
-NO_RESPONSE: Final = -1001
-"""The offset that librdkafka returns, without an error, if a request times out or its connection fails."""
+EARLIEST, LATEST = -2, -1
 NOT_AVAILABLE: Final = "OFFSET_NOT_AVAILABLE"
 """A new leader does not know yet which records are committed."""
 
@@ -60,25 +61,17 @@ def partitions_of(
 
 def start_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:
     """The log start offsets."""
-    from confluent_kafka.admin import OffsetSpec
-
-    return _list_offsets(cluster, {partition: OffsetSpec.earliest() for partition in partitions})
+    return _list_offsets(cluster, partitions, EARLIEST)
 
 
 def end_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:
     """The high watermarks: where the next record will be readable."""
-    from confluent_kafka.admin import OffsetSpec
-
-    return _list_offsets(cluster, {partition: OffsetSpec.latest() for partition in partitions})
+    return _list_offsets(cluster, partitions, LATEST)
 
 
 def last_stable_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:
     """The last stable offsets: the end of the log for read_committed consumers."""
-    from confluent_kafka import IsolationLevel
-    from confluent_kafka.admin import OffsetSpec
-
-    specs = {partition: OffsetSpec.latest() for partition in partitions}
-    return _list_offsets(cluster, specs, isolation_level=IsolationLevel.READ_COMMITTED)
+    return _list_offsets(cluster, partitions, LATEST, is_committed=True)
 
 
 def offset_ranges(
@@ -95,83 +88,34 @@ def available_ranges(
     cluster: Cluster, partitions: Iterable[Partition]
 ) -> dict[Partition, OffsetRange]:
     """As `offset_ranges`, without those whose offsets are not available within the time limit."""
-    from confluent_kafka.admin import OffsetSpec
-
-    wanted = tuple(partitions)
-    try:
-        return offset_ranges(cluster, wanted)
-    except ClientError as error:
-        if error.code != NOT_AVAILABLE:
-            raise
-    starts, ends = (
-        _list_offsets(cluster, dict.fromkeys(wanted, spec), skips_unavailable=True)
-        for spec in (OffsetSpec.earliest(), OffsetSpec.latest())
-    )
-    return {one: OffsetRange(starts[one], ends[one]) for one in starts.keys() & ends.keys()}
+    ends = _list_offsets(cluster, partitions, LATEST, skipped=NOT_AVAILABLE)
+    starts = _list_offsets(cluster, ends, EARLIEST, skipped=NOT_AVAILABLE)
+    return {one: OffsetRange(start, max(start, ends[one])) for one, start in starts.items()}
 
 
 def offsets_for_time(
     cluster: Cluster, partitions: Iterable[Partition], timestamp_ms: int
 ) -> dict[Partition, int]:
     """The first offset whose record is at `timestamp_ms` or later; the end where there is none."""
-    from confluent_kafka.admin import OffsetSpec
-
-    wanted = tuple(partitions)
-    found = _list_offsets(
-        cluster, {partition: OffsetSpec.for_timestamp(timestamp_ms) for partition in wanted}
-    )
+    found = _list_offsets(cluster, partitions, max(0, timestamp_ms))
     after_all = [partition for partition, offset in found.items() if offset < 0]
     return {**found, **end_offsets(cluster, after_all)}
 
 
 def _list_offsets(
     cluster: Cluster,
-    specs: Mapping[Partition, Any],
+    partitions: Iterable[Partition],
+    timestamp: int,
     *,
-    skips_unavailable: bool = False,
-    **options: Any,
+    is_committed: bool = False,
+    skipped: str = "",
 ) -> dict[Partition, int]:
-    if not specs:
-        return {}
+    """`skipped`: partitions with this error are left out."""
 
-    def attempt() -> dict[Partition, int]:
-        try:
-            return _ask_leaders(cluster, specs, options, skips_unavailable=skips_unavailable)
-        except ClientError as error:
-            if error.retriable and error.code != TIMED_OUT:
-                cluster.metadata()  # Otherwise librdkafka asks the same brokers again.
-            raise
+    def request(parts: list[TopicPart]) -> Any:
+        return list_offsets_request([(*p, timestamp, -1) for p in parts], is_committed=is_committed)
 
-    return cluster.retry(attempt)
-
-
-def _ask_leaders(
-    cluster: Cluster,
-    specs: Mapping[Partition, Any],
-    options: Mapping[str, Any],
-    *,
-    skips_unavailable: bool,
-) -> dict[Partition, int]:
-    from confluent_kafka import TopicPartition
-
-    futures = cluster.admin.list_offsets(
-        {TopicPartition(p.topic, p.number): spec for p, spec in specs.items()},
-        request_timeout=cluster.timeout_s,
-        **options,
-    )
-    found = {}
-    for key, future in futures.items():
-        partition = Partition(key.topic, key.partition)
-        action = f"find offsets of {partition}"
-        needed = Permission("Describe", "topic", partition.topic)
-        try:
-            found[partition] = int(cluster.wait(future, action, needed).offset)
-        except ClientError as error:
-            if skips_unavailable and error.code == NOT_AVAILABLE:
-                continue
-            raise
-        if found[partition] == NO_RESPONSE:
-            cluster.reconnect()
-            message = f"cannot {action}: no response from its leader"
-            raise ClientError(message, code=TIMED_OUT, retriable=True)
-    return found
+    asked = {(one.topic, one.number): one for one in partitions}
+    found = cluster.wire.ask_leaders(asked, request, (2, 7), "find offsets of", "Describe")
+    rows = {asked[p]: found[p] for p in asked if getattr(found[p], "code", None) != skipped}
+    return {partition: row.offset for partition, row in without_errors(rows).items()}

@@ -9,9 +9,7 @@ from flowlog.wire import messages
 
 from .cluster_admin import ClusterAdmin
 from .permissions import Permission
-from .wire_client import check
 
-DESCRIBE, ALTER = 48, 49
 VERSIONS: Final = (0, 1)
 
 Entity = Mapping[str, str | None]
@@ -26,9 +24,8 @@ class QuotaAdmin(ClusterAdmin):
         request = messages.describe_client_quotas.DescribeClientQuotasRequest(
             components=(), strict=False
         )
-        response = self._call(DESCRIBE, VERSIONS, request)
-        needs = [Permission("DescribeConfigs", "cluster")]
-        check(response.error_code, "list the quotas", response.error_message, needs=needs)
+        needed = Permission("DescribeConfigs", "cluster")
+        response = self._ask(request, VERSIONS, "list the quotas", needed)
         return [
             (
                 {part.entity_type: part.entity_name for part in entry.entity},
@@ -48,6 +45,4 @@ class QuotaAdmin(ClusterAdmin):
             ],
         )
         request = m.AlterClientQuotasRequest(entries=(entry,), validate_only=False)
-        needs = [Permission("AlterConfigs", "cluster")]
-        for row in self._call(ALTER, VERSIONS, request).entries:
-            check(row.error_code, "change the quotas", row.error_message, needs=needs)
+        self._ask(request, VERSIONS, "change the quotas", Permission("AlterConfigs", "cluster"))

@@ -10,7 +10,7 @@ import logging
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from flowlog.errors import ConfigError
 
 from .errors import AUTH_FAILED, code_of
 from .exiting import guard_exit
+from .pin import ClusterPin
 from .properties import COMMON, UNKNOWN
 from .tokens import with_first_token
 
@@ -117,6 +118,8 @@ class ClientSettings:
     """For the HTTP ports of the cluster's workers."""
     on_refused_login: Callable[[], None] | None = field(default=None, compare=False)
     """Called when a client is polled after a broker has refused its login."""
+    pin: ClusterPin | None = field(default=None, compare=False)
+    """See `pinned`."""
 
     def __repr__(self) -> str:
         return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"
@@ -143,6 +146,10 @@ class ClientSettings:
         """Whether a consumer of a stream app starts at the first record where it has no offset."""
         reset = str(self.properties.get("auto.offset.reset", "earliest")).strip().lower()
         return reset in ("earliest", "smallest", "beginning")
+
+    def pinned(self) -> ClientSettings:
+        """Settings whose clients all stay with the cluster that the first of them reaches."""
+        return self if self.pin else replace(self, pin=ClusterPin())
 
     def addresses(self) -> tuple[Address, ...]:
         """The addresses to try first; see `parse_bootstrap`."""

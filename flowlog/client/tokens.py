@@ -7,6 +7,7 @@ import json
 import logging
 import shlex
 import subprocess
+import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -76,6 +77,27 @@ class TokenCommand:
         if done.returncode != 0:
             raise _no_token(f"{program} ended with exit code {done.returncode}")
         return done.stdout.decode(errors="replace")
+
+
+class KeptToken:
+    """Asks a callback again only when half of its token's time is over, or a broker refuses it."""
+
+    def __init__(self, callback: Callback, config: str | None) -> None:
+        self._callback, self._config = callback, config
+        self._token: tuple[Any, ...] = ()
+        self._renew_s = 0.0
+        self._lock = threading.Lock()
+
+    def get(self, _config: str | None = None) -> tuple[Any, ...]:
+        """Raises AUTH_FAILED."""
+        with self._lock:
+            if (now_s := time.time()) >= self._renew_s:
+                self._token = _checked(self._callback, self._config)
+                self._renew_s = (now_s + self._token[1]) / 2
+            return self._token
+
+    def forget(self) -> None:
+        self._renew_s = 0.0
 
 
 def with_first_token(callback: Callback, config: str | None) -> Callback:

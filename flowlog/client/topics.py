@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from flowlog.base.background import in_background, new_future
+from flowlog.wire import messages
+
 from .cluster import Cluster
+from .direct.brokers import ANY, TopicPart
+from .direct.connection import Range
+from .direct.rows import topic_rows
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from .offsets import OffsetRange, Partition, available_ranges, offset_ranges
 from .permissions import Permission
+from .wire_client import without_errors
 
 T = TypeVar("T")
 
@@ -84,17 +92,18 @@ def describe_topic(cluster: Cluster, name: str, *, partial: bool = False) -> Top
     description = _descriptions(cluster, [name]).get(name)
     if description is None:
         raise topic_not_found(name, cluster.topic_names())
-    led = [Partition(name, p.id) for p in description.partitions if _node_id(p.leader) is not None]
+    rows = {Partition(name, row.partition_index): row for row in description.partitions}
+    led = [partition for partition, row in rows.items() if row.leader_id >= 0]
     ranges = available_ranges(cluster, led) if partial else offset_ranges(cluster, led)
     partitions = tuple(
         PartitionDetail(
-            number=p.id,
-            leader=_node_id(p.leader),
-            replicas=tuple(node.id for node in p.replicas),
-            in_sync=tuple(node.id for node in p.isr),
-            range=ranges.get(Partition(name, p.id)),
+            number=partition.number,
+            leader=row.leader_id if row.leader_id >= 0 else None,
+            replicas=tuple(row.replica_nodes),
+            in_sync=tuple(row.isr_nodes),
+            range=ranges.get(partition),
         )
-        for p in sorted(description.partitions, key=lambda p: p.id)
+        for partition, row in sorted(rows.items())
     )
     return TopicDetail(name, id_of(description), bool(description.is_internal), partitions)
 
@@ -116,36 +125,26 @@ def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicId
 
 
 def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
-    """confluent-kafka's TopicDescription of each topic that exists."""
+    """The Metadata row of each topic that exists."""
 
     def fetch() -> dict[str, Any]:
-        found = {}
-        for name, future in request_descriptions(cluster, names).items():
-            try:
-                found[name] = cluster.wait(
-                    future, f"describe topic {name!r}", Permission("Describe", "topic", name)
-                )
-            except ClientError as error:
-                if error.code != TOPIC_NOT_FOUND:
-                    raise
-        return found
+        found = cluster.describe(names).items()
+        return without_errors(
+            {n: one for n, one in found if getattr(one, "code", "") != TOPIC_NOT_FOUND}
+        )
 
     return cluster.retry(fetch)
 
 
 def request_descriptions(cluster: Cluster, names: list[str]) -> dict[str, Future[Any]]:
-    """Ask for confluent-kafka's TopicDescription of each topic, without waiting for the response."""
-    from confluent_kafka import TopicCollection
-
-    if not names:
-        return {}
-    topics = TopicCollection(names)
-    return dict(cluster.admin.describe_topics(topics, request_timeout=cluster.timeout_s))
+    """Ask for each topic's Metadata row, without waiting. The futures raise `ClientError`."""
+    return _futures(names, lambda: cluster.describe(names))
 
 
 def id_of(description: Any) -> str:
-    """The id in confluent-kafka's TopicDescription; "" for the zero id, which means none."""
-    return known_id(str(description.topic_id or ""))
+    """The id in a Metadata row; "" for none. Apps store it, in librdkafka's alphabet: with + and /."""
+    topic_id = description.topic_id
+    return known_id(b64encode(topic_id.bytes).decode().rstrip("=")) if topic_id else ""
 
 
 def known_id(topic_id: str) -> str:
@@ -164,22 +163,21 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
     Raises:
         ClientError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_CONFIG and so on.
     """
-    from confluent_kafka import admin
+    m = messages.create_topics.request
+    row = m.CreatableTopic(
+        name=topic.name,
+        num_partitions=topic.partition_count,
+        replication_factor=topic.replication_factor,
+        configs=[m.CreatableTopicConfig(name=n, value=str(v)) for n, v in topic.settings.items()],
+    )
+    request = m.CreateTopicsRequest(topics=[row], validate_only=validate_only)
+    lowest = 4 if -1 in (topic.partition_count, topic.replication_factor) else 2  # KIP-464
+    _change(cluster, request, (lowest, 7), "create", Permission("Create", "topic", topic.name))
 
-    request = admin.NewTopic(
-        topic.name, topic.partition_count, topic.replication_factor, config=dict(topic.settings)
-    )
-    futures = cluster.admin.create_topics(
-        [request],
-        operation_timeout=cluster.timeout_s,
-        request_timeout=cluster.timeout_s,
-        validate_only=validate_only,
-    )
-    cluster.wait(
-        futures[topic.name],
-        f"create topic {topic.name!r}",
-        Permission("Create", "topic", topic.name),
-    )
+
+def _change(cluster: Cluster, request: Any, versions: Range, verb: str, needed: Permission) -> None:
+    request.timeout_ms, action = cluster.timeout_ms, f"{verb} topic {needed.name!r}"
+    cluster.wire.ask(ANY, request, versions, action, needed, is_repeatable=False)
 
 
 def with_new_topic(cluster: Cluster, call: Callable[[], T]) -> T:
@@ -199,18 +197,11 @@ def add_partitions(
     cluster: Cluster, name: str, *, total_count: int, validate_only: bool = False
 ) -> None:
     """Grow the topic to `total_count` partitions; keys may map to other ones from then on."""
-    from confluent_kafka.admin import NewPartitions
-
     cluster.partitions_of(name)
-    futures = cluster.admin.create_partitions(
-        [NewPartitions(name, total_count)],
-        operation_timeout=cluster.timeout_s,
-        request_timeout=cluster.timeout_s,
-        validate_only=validate_only,
-    )
-    cluster.wait(
-        futures[name], f"add partitions to topic {name!r}", Permission("Alter", "topic", name)
-    )
+    m = messages.create_partitions.request
+    row = m.CreatePartitionsTopic(name=name, count=total_count, assignments=None)
+    request = m.CreatePartitionsRequest(topics=[row], validate_only=validate_only)
+    _change(cluster, request, (0, 3), "add partitions to", Permission("Alter", "topic", name))
 
 
 def describe_deletable(cluster: Cluster, name: str) -> TopicDetail:
@@ -228,10 +219,8 @@ def describe_deletable(cluster: Cluster, name: str) -> TopicDetail:
 def delete_topic(cluster: Cluster, name: str) -> None:
     """Delete the topic and its records; raises TOPIC_NOT_FOUND."""
     cluster.partitions_of(name)
-    futures = cluster.admin.delete_topics(
-        [name], operation_timeout=cluster.timeout_s, request_timeout=cluster.timeout_s
-    )
-    cluster.wait(futures[name], f"delete topic {name!r}", Permission("Delete", "topic", name))
+    request = messages.delete_topics.DeleteTopicsRequest(topic_names=[name])
+    _change(cluster, request, (1, 5), "delete", Permission("Delete", "topic", name))
 
 
 def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Partition, int]:
@@ -239,30 +228,39 @@ def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Pa
 
     An offset of -1 means all records up to the high watermark.
     """
-    return {
-        partition: int(
-            cluster.wait(
-                future, f"trim {partition}", Permission("Delete", "topic", partition.topic)
-            ).low_watermark
-        )
-        for partition, future in request_deletion(cluster, before).items()
-    }
+    return {part: row.low_watermark for part, row in without_errors(_trim(cluster, before)).items()}
 
 
 def request_deletion(
     cluster: Cluster, before: Mapping[Partition, int]
 ) -> dict[Partition, Future[Any]]:
-    """Like `delete_records`, without waiting for the response."""
-    from confluent_kafka import TopicPartition
-
-    futures = cluster.admin.delete_records(
-        [TopicPartition(p.topic, p.number, offset) for p, offset in before.items()],
-        operation_timeout=cluster.timeout_s,
-        request_timeout=cluster.timeout_s,
-    )
-    return {Partition(key.topic, key.partition): future for key, future in futures.items()}
+    """Like `delete_records`, without waiting. The futures raise `ClientError`."""
+    return _futures(before, lambda: _trim(cluster, before))
 
 
-def _node_id(node: object) -> int | None:
-    node_id = getattr(node, "id", None)
-    return node_id if isinstance(node_id, int) and node_id >= 0 else None
+def _trim(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Partition, Any]:
+    m, offsets = messages.delete_records, {(p.topic, p.number): at for p, at in before.items()}
+
+    def request(parts: list[TopicPart]) -> Any:
+        rows = (
+            (t, m.DeleteRecordsPartition(partition_index=n, offset=offsets[t, n])) for t, n in parts
+        )
+        topics = topic_rows(m.DeleteRecordsTopic, rows)
+        return m.DeleteRecordsRequest(topics=topics, timeout_ms=cluster.timeout_ms)
+
+    found = cluster.wire.ask_leaders(offsets, request, (0, 2), "trim", "Delete")
+    return {Partition(*part): found[part] for part in offsets}
+
+
+def _futures(keys: Iterable[T], ask: Callable[[], Mapping[T, Any]]) -> dict[T, Future[Any]]:
+    """A future for each outcome of a call that runs in the background."""
+    futures: dict[T, Future[Any]] = {key: new_future() for key in keys}
+
+    def finish(done: Future[Mapping[T, Any]]) -> None:
+        for key, future in futures.items():
+            outcome = done.exception() or done.result().get(key) or topic_not_found(str(key), ())
+            (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)
+
+    if futures:
+        in_background(ask, "flowlog-admin").add_done_callback(finish)
+    return futures

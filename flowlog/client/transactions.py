@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
@@ -14,10 +14,12 @@ from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.permissions import Permission
-from flowlog.client.settings import Address
+from flowlog.security.sasl import client_login
 from flowlog.wire import messages
 
-from .wire_client import WireClient, check
+from .direct.brokers import ANY, TRANSACTION, CoordinatorOf, LeaderOf
+from .direct.rows import topic_rows
+from .wire_client import without_errors
 
 TopicPartition = tuple[str, int]
 
@@ -65,12 +67,6 @@ class Filters(NamedTuple):
     pattern: str | None = None
 
 
-FIND_COORDINATOR: Final = 10
-WRITE_TXN_MARKERS: Final = 27
-DESCRIBE_PRODUCERS: Final = 61
-DESCRIBE_TRANSACTIONS: Final = 65
-LIST_TRANSACTIONS: Final = 66
-TRANSACTION_KEY: Final = 1
 DURATION_FILTER_SINCE: Final = 1
 PATTERN_SINCE: Final = 2
 NO_OFFSET: Final = -1
@@ -82,14 +78,9 @@ class TransactionAdmin:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._wire = WireClient(cluster.settings)
-        self._refresh()
-
-    def _refresh(self) -> None:
-        self._metadata = self._cluster.metadata()
-        self._addresses: Mapping[int, Address] = {
-            node.id: Address(node.host, node.port) for node in self._metadata.brokers.values()
-        }
+        self._wire = cluster.wire
+        client_login(cluster.settings.properties)  # librdkafka cannot stand in for these requests.
+        self._metadata = cluster.metadata()
 
     def list_transactions(self, filters: Filters) -> list[Listing]:
         """The transactional ids of every coordinator."""
@@ -97,7 +88,6 @@ class TransactionAdmin:
 
     def list_online(self, filters: Filters) -> Iterator[Listing]:
         """Like `list_transactions`, but without those whose coordinator is offline or moving."""
-        self._refresh()
         lowest = 0
         if filters.longer_than_ms is not None:
             lowest = DURATION_FILTER_SINCE
@@ -109,9 +99,8 @@ class TransactionAdmin:
             duration_filter=-1 if filters.longer_than_ms is None else filters.longer_than_ms,
             transactional_id_pattern=filters.pattern,
         )
-        for broker, address in sorted(self._addresses.items()):
-            response = self._wire.call(address, LIST_TRANSACTIONS, (lowest, 2), request)
-            check(response.error_code, "list transactions")
+        responses = self._wire.ask_brokers(request, (lowest, 2), "list transactions")
+        for broker, response in responses.items():
             if response.unknown_state_filters:
                 raise ClientError(
                     f"unknown transaction state: {', '.join(response.unknown_state_filters)}",
@@ -124,31 +113,25 @@ class TransactionAdmin:
 
     def describe(self, transactional_id: str) -> Description:
         """One transactional id, as its coordinator has it."""
-        broker, address = self._coordinator(transactional_id)
-        response = self._wire.call(
-            address,
-            DESCRIBE_TRANSACTIONS,
+        kind, missing = messages.describe_transactions, ErrorCode.transactional_id_not_found
+        [row] = self._wire.ask(
+            CoordinatorOf(TRANSACTION, transactional_id),
+            kind.DescribeTransactionsRequest(transactional_ids=[transactional_id]),
             (0, 0),
-            messages.describe_transactions.DescribeTransactionsRequest(
-                transactional_ids=(transactional_id,)
-            ),
-        )
-        row = response.transaction_states[0]
-        if row.error_code == ErrorCode.transactional_id_not_found:
+            f"describe {transactional_id!r}",
+            Permission("Describe", "transactional-id", transactional_id),
+            tolerated=[missing],
+        ).transaction_states
+        if row.error_code == missing:
             raise ClientError(
                 f"no transactional id {transactional_id!r}",
                 code="TRANSACTIONAL_ID_NOT_FOUND",
                 try_command="flowlog txn list",
             )
-        check(
-            row.error_code,
-            f"describe {transactional_id!r}",
-            needs=[Permission("Describe", "transactional-id", transactional_id)],
-        )
         return Description(
             row.transactional_id,
             row.transaction_state,
-            broker,
+            self._cluster.coordinator_id(TRANSACTION, transactional_id),
             row.producer_id,
             row.producer_epoch,
             row.transaction_timeout_ms,
@@ -169,27 +152,21 @@ class TransactionAdmin:
     def producers_of(self, partitions: Iterable[TopicPartition]) -> Iterator[ProducerState]:
         """The active producers, from the partitions' leaders."""
         m = messages.describe_producers
-        for broker, led in self._by_leader(partitions).items():
-            rows = tuple(
-                m.TopicRequest(name=topic, partition_indexes=tuple(indexes))
-                for topic, indexes in _by_topic(led).items()
+
+        def request(led: list[TopicPartition]) -> Any:
+            return m.DescribeProducersRequest(
+                topics=topic_rows(m.TopicRequest, led, "partition_indexes")
             )
-            response = self._wire.call(
-                self._address(broker),
-                DESCRIBE_PRODUCERS,
-                (0, 0),
-                m.DescribeProducersRequest(topics=rows),
-            )
-            for topic in response.topics:
-                for partition in topic.partitions:
-                    key = (topic.name, partition.partition_index)
-                    check(
-                        partition.error_code,
-                        f"describe the producers of {_name(key)}",
-                        needs=[Permission("Read", "topic", key[0])],
-                    )
-                    for row in partition.active_producers:
-                        yield _producer_state(key, row)
+
+        wanted = list(partitions)
+        for topic, index in wanted:
+            if index not in self._metadata.topics[topic].partitions:
+                raise ClientError(
+                    f"topic {topic!r} has no partition {index}", code="PARTITION_NOT_FOUND"
+                )
+        found = self._wire.ask_leaders(wanted, request, (0, 0), "describe the producers of", "Read")
+        for key, partition in without_errors(found).items():
+            yield from (_producer_state(key, row) for row in partition.active_producers)
 
     def find_hanging(
         self, topics: Iterable[str] = (), *, now_ms: int, max_timeout_ms: int
@@ -269,9 +246,7 @@ class TransactionAdmin:
         request = messages.describe_transactions.DescribeTransactionsRequest(
             transactional_ids=tuple(sorted(names))
         )
-        address = self._wire.pick(list(self._addresses.values()))
-        response = self._wire.call(address, DESCRIBE_TRANSACTIONS, (0, 0), request)
-        for row in response.transaction_states:
+        for row in self._wire.call(ANY, request, (0, 0)).transaction_states:
             if row.error_code == ErrorCode.transactional_id_authorization_failed:
                 raise ClientError(f"the ACLs hide {row.transactional_id!r}", code=NOT_ALLOWED)
 
@@ -291,7 +266,6 @@ class TransactionAdmin:
         """Have the partition's leader write an abort marker, bypassing the coordinator."""
         m = messages.write_txn_markers
         topic, index = key = open_transaction.partition
-        ((broker, _),) = self._by_leader([key]).items()
         marker = m.WritableTxnMarker(
             producer_id=open_transaction.producer_id,
             producer_epoch=open_transaction.producer_epoch,
@@ -301,50 +275,8 @@ class TransactionAdmin:
             coordinator_epoch=max(open_transaction.coordinator_epoch, 0),
         )
         request = m.WriteTxnMarkersRequest(markers=(marker,))
-        response = self._wire.call(self._address(broker), WRITE_TXN_MARKERS, (0, 1), request)
-        check(
-            response.markers[0].topics[0].partitions[0].error_code,
-            f"abort it in {_name(key)}",
-            needs=[Permission("Alter", "cluster")],
-        )
-
-    def close(self) -> None:
-        self._wire.close()
-
-    def _coordinator(self, transactional_id: str) -> tuple[int, Address]:
-        """Find the coordinator, with retries: the first request creates the internal topic."""
-        return self._cluster.retry(lambda: self._find_coordinator(transactional_id))
-
-    def _find_coordinator(self, transactional_id: str) -> tuple[int, Address]:
-        request = messages.find_coordinator.FindCoordinatorRequest(
-            key_type=TRANSACTION_KEY, coordinator_keys=(transactional_id,)
-        )
-        address = self._wire.pick(list(self._addresses.values()))
-        row = self._wire.call(address, FIND_COORDINATOR, (4, 6), request).coordinators[0]
-        check(
-            row.error_code,
-            f"find the coordinator of {transactional_id!r}",
-            needs=[Permission("Describe", "transactional-id", transactional_id)],
-        )
-        return row.node_id, Address(row.host, row.port)
-
-    def _address(self, broker: int) -> Address:
-        if broker not in self._addresses:
-            raise ClientError("a partition has no leader", code="LEADER_NOT_AVAILABLE")
-        return self._addresses[broker]
-
-    def _by_leader(
-        self, partitions: Iterable[TopicPartition]
-    ) -> Mapping[int, Sequence[TopicPartition]]:
-        found: dict[int, list[TopicPartition]] = {}
-        for topic, index in partitions:
-            known = self._metadata.topics[topic].partitions
-            if index not in known:
-                raise ClientError(
-                    f"topic {topic!r} has no partition {index}", code="PARTITION_NOT_FOUND"
-                )
-            found.setdefault(known[index].leader, []).append((topic, index))
-        return found
+        action, needed = "abort the transaction", Permission("Alter", "cluster")
+        self._wire.ask(LeaderOf(*key), request, (0, 1), action, needed, is_repeatable=False)
 
 
 def _producer_state(partition: TopicPartition, row: Any) -> ProducerState:
@@ -358,13 +290,6 @@ def _producer_state(partition: TopicPartition, row: Any) -> ProducerState:
         row.last_timestamp,
         None if start_offset == NO_OFFSET else start_offset,
     )
-
-
-def _by_topic(partitions: Iterable[TopicPartition]) -> Mapping[str, list[int]]:
-    topics: dict[str, list[int]] = {}
-    for topic, index in partitions:
-        topics.setdefault(topic, []).append(index)
-    return topics
 
 
 def _name(partition: TopicPartition) -> str:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.wire import unread
 
 from .cluster import Cluster
 from .configs import settings_of
@@ -20,7 +21,6 @@ from .consuming import first_records
 from .errors import ClientError
 from .offsets import OffsetRange, Partition, offset_ranges
 from .records import ReceivedRecord
-from .settings import Address
 
 Position = tuple[Partition, int]
 """A partition, and the first offset that was not read."""
@@ -81,10 +81,6 @@ def _ask_leaders(
     cluster: Cluster, positions: Collection[Position]
 ) -> tuple[dict[Position, Unread], set[Position]]:
     """The answers of flowlog brokers, and the positions whose leader gave none."""
-    from flowlog.wire import unread
-
-    from .wire_client import WireClient
-
     metadata = cluster.metadata()
     by_leader: dict[int, set[unread.Position]] = {}
     led = set()
@@ -96,16 +92,14 @@ def _ask_leaders(
             by_leader.setdefault(known.leader, set()).add(asked)
             led.add((partition, offset))
     answers = {}
-    # librdkafka knows more ways to log in, and it words the errors.
-    with suppress(ConfigError), closing(WireClient(cluster.settings)) as wire:
-        for leader, questions in by_leader.items():
-            address = Address(metadata.brokers[leader].host, metadata.brokers[leader].port)
-            with suppress(ClientError):
-                request = unread.unread_request(questions)
-                response = wire.call(address, unread.API_KEY, unread.VERSIONS, request)
-                for key, (count, waited_ms, is_bound), start, end in unread.unread_rows(response):
-                    deleted = unread.deleted_unread(key, start)
-                    answers[key] = Unread(count, waited_ms / 1000, is_bound, end, deleted)
+    # The other way knows more logins, and it reports the errors.
+    with suppress(ConfigError, ClientError):
+        requests = {leader: unread.unread_request(own) for leader, own in by_leader.items()}
+        for response in cluster.wire.call_each(requests, unread.VERSIONS).values():
+            rows = () if isinstance(response, ClientError) else unread.unread_rows(response)
+            for key, (count, waited_ms, is_bound), start, end in rows:
+                deleted = unread.deleted_unread(key, start)
+                answers[key] = Unread(count, waited_ms / 1000, is_bound, end, deleted)
     found = {
         (partition, offset): answer
         for partition, offset in led
@@ -122,8 +116,6 @@ def _from_records(
     timeout_s: float,
 ) -> dict[Position, Unread]:
     """For other brokers: count offsets, and read the first record where that tells more."""
-    from flowlog.wire.unread import deleted_unread
-
     starts = {(p, offset): first_unread(offset, ranges[p]) for p, offset in positions}
     behind = {(p, start) for (p, _), start in starts.items() if start < ranges[p].end}
     timed = {topic for topic in {p.topic for p, _ in behind} if _has_append_time(cluster, topic)}
@@ -136,7 +128,7 @@ def _from_records(
         waited_s = None if count else 0.0
         if count and isinstance(head, ReceivedRecord) and head.has_append_time:
             waited_s = max(0, now_ms - head.timestamp_ms) / 1000
-        deleted = deleted_unread(
+        deleted = unread.deleted_unread(
             (partition.topic, partition.number, offset), ranges[partition].start
         )
         found[partition, offset] = Unread(count, waited_s, False, end, deleted)

@@ -7,11 +7,8 @@ from typing import Any, Final
 from flowlog.security.scram import SCRAMS, SCRAMS_BY_NUMBER, new_salt
 from flowlog.wire import messages
 
-from .cluster_admin import ClusterAdmin
-from .permissions import Permission
-from .wire_client import check
+from .cluster_admin import ALTERING, DESCRIBING, ClusterAdmin
 
-DESCRIBE, ALTER = 50, 51
 VERSIONS: Final = (0, 0)
 
 
@@ -23,13 +20,7 @@ class UserAdmin(ClusterAdmin):
         request = messages.describe_user_scram_credentials.DescribeUserScramCredentialsRequest(
             users=None
         )
-        response = self._call(DESCRIBE, VERSIONS, request)
-        check(
-            response.error_code,
-            "list the users",
-            response.error_message,
-            needs=[Permission("Describe", "cluster")],
-        )
+        response = self._ask(request, VERSIONS, "list the users", DESCRIBING)
         return {
             row.user: {
                 SCRAMS_BY_NUMBER[info.mechanism].name: info.iterations
@@ -58,10 +49,4 @@ class UserAdmin(ClusterAdmin):
 
     def _alter(self, action: str, **rows: Any) -> None:
         request = messages.alter_user_scram_credentials.AlterUserScramCredentialsRequest(**rows)
-        for result in self._call(ALTER, VERSIONS, request).results:
-            check(
-                result.error_code,
-                action,
-                result.error_message,
-                needs=[Permission("Alter", "cluster")],
-            )
+        self._ask(request, VERSIONS, action, ALTERING)

@@ -1,115 +1,349 @@
-"""`WireClient`: sends the requests that librdkafka has no API for.
+"""`WireClient`: the blocking front of the router, for administration.
 
-One request at a time, in the Kafka protocol, with TLS and a login as librdkafka's settings ask.
+A call borrows a `Brokers` from a pool and pumps it, so threads do not wait for each other.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+import os
+import time
+import weakref
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from typing import Any, Final, TypeVar
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.direct.connection import Connection, Range, connection_error, may_be_mismatch
-from flowlog.client.errors import ClientError, denial
-from flowlog.client.mismatch import find_mismatch
-from flowlog.client.permissions import Permission
-from flowlog.client.settings import Address, ClientSettings
-from flowlog.security.sasl import client_login
-from flowlog.security.tls import client_tls
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-PICK_S: Final = 2.0
-
-RETRIABLE: Final = frozenset(
-    {
-        ErrorCode.coordinator_not_available,
-        ErrorCode.coordinator_load_in_progress,
-        ErrorCode.not_coordinator,
-        ErrorCode.not_leader_or_follower,
-        ErrorCode.unstable_offset_commit,
-    }
+from .direct.brokers import Brokers, CoordinatorOf, LeaderOf, Target, TopicPart
+from .direct.call import Attempt
+from .direct.connection import Range
+from .direct.rows import Check, checking, grouped, raise_worst
+from .errors import (
+    AUTH_FAILED,
+    CANNOT_CONNECT,
+    NO_COORDINATOR,
+    TIMED_OUT,
+    WRONG_CLUSTER,
+    ClientError,
+    UnreachableError,
+    is_transient,
+    refusal,
 )
+from .permissions import Permission, for_user
+from .pin import ClusterPin
+from .remedies import has_remedy
+from .settings import Address, ClientSettings
 
+K = TypeVar("K")
+T = TypeVar("T")
 
-def check(
-    code: int, action: str, message: str | None = None, *, needs: Sequence[Permission] = ()
-) -> None:
-    """Raise `ClientError` if a response holds an error; see `client_error`."""
-    error = ErrorCode(code)
-    if denied := denial(error.name.upper(), action, needs):
-        raise denied
-    if error is not ErrorCode.none:
-        raise ClientError(
-            f"cannot {action}: {message or error.name.replace('_', ' ')}",
-            code=error.name.upper(),
-            retriable=error in RETRIABLE,
-        )
+_IDLE_MAX: Final = 8
+_TURN_S: Final = 0.25
+_RETRY_PAUSE_S: Final = 0.05
+_REPORT_AFTER_S: Final = 2.0
 
 
 class WireClient:
-    """Connections to brokers by address, opened when they are first needed."""
+    """Any thread may use it. It connects on first use, and closes when it is dropped.
 
-    def __init__(self, settings: ClientSettings) -> None:
-        """Raises `ConfigError` if the settings for TLS or the login cannot be used."""
-        self._settings = settings
-        self._tls = client_tls(settings.properties)
-        self._login = client_login(settings.properties)
-        self._connections: dict[Address, Connection] = {}
-        self._known: set[Address] = set()
-        """Those that have responded, or have been asked for their protocol."""
+    Its methods raise `ClientError`, or `ConfigError` if the settings for TLS or the login cannot be
+    used. `versions` are inclusive, and `action` completes "cannot ..." in an error.
+    """
 
-    def call(self, address: Address, api_key: int, versions: Range, request: Any) -> Any:
-        """Send a request in the highest supported of `versions` (inclusive); return the response.
+    def __init__(
+        self,
+        settings: ClientSettings,
+        *,
+        on_wait: Callable[[str], None] | None = None,
+        retries_timeouts: bool = False,
+    ) -> None:
+        """See `Cluster` for the options."""
+        self.settings, self._given = settings.pinned(), settings
+        self.has_connected = False
+        """Until then, addresses that refuse connections are an error at once."""
+        self._on_wait, self._retries_timeouts = on_wait, retries_timeouts
+        self._idle: dict[int, list[Brokers]] = {}
+        """By process id: a forked child must leave the sockets of its parent alone."""
+        weakref.finalize(self, _close_all, self._idle)
 
-        Raises:
-            ClientError: CANNOT_CONNECT, AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED, TIMED_OUT, or
-                UNSUPPORTED_VERSION.
-        """
-        try:
-            connection = self._connection(address, connect_s=self._settings.timeout_s)
-            if self._login is not None:
-                connection.log_in_if_due(self._login)
-            response = connection.call(api_key, connection.version(api_key, versions), request)
-        except (OSError, EOFError) as error:
-            was_open = self._drop(address)  # A late response would be taken for the next one.
-            if may_be_mismatch(error):
-                self._raise_mismatch(address)
-            raise connection_error(error, address, was_open=was_open) from None
-        self._known.add(address)
-        return response
-
-    def _raise_mismatch(self, address: Address) -> None:
-        if address not in self._known:
-            self._known.add(address)
-            if mismatch := find_mismatch(self._settings, address):
-                raise mismatch from None
-
-    def pick(self, addresses: Sequence[Address]) -> Address:
-        """An address that responds soon, or else the last one: a dead machine is silent."""
-        for address in sorted(addresses, key=lambda one: one not in self._connections)[:-1]:
-            with suppress(OSError, EOFError):
-                self._connection(address, connect_s=min(PICK_S, self._settings.timeout_s))
-                return address
-        return addresses[-1]
+    @property
+    def pin(self) -> ClusterPin:
+        assert self.settings.pin is not None
+        return self.settings.pin
 
     def close(self) -> None:
-        for connection in self._connections.values():
-            connection.close()
-        self._connections.clear()
+        """Close the connections that are not in use."""
+        _close_all(self._idle)
 
-    def _drop(self, address: Address) -> bool:
-        """Close the connection; False if there is none."""
-        if connection := self._connections.pop(address, None):
-            connection.close()
-        return connection is not None
+    # With retries
 
-    def _connection(self, address: Address, *, connect_s: float) -> Connection:
-        if address not in self._connections:
-            tls = self._tls.current() if self._tls else None
-            self._connections[address] = Connection(
-                address, tls, connect_s=connect_s, timeout_s=self._settings.timeout_s
-            )
-        return self._connections[address]
+    def ask(
+        self,
+        target: Target,
+        request: Any,
+        versions: Range,
+        action: str,
+        *needs: Permission,
+        tolerated: Collection[ErrorCode] = (),
+        is_repeatable: bool = True,
+    ) -> Any:
+        """The response, once it has no error; see `checking`.
+
+        `is_repeatable`: False if the request must not be sent again after its response was lost.
+        """
+        check = checking(action, *needs, tolerated=tolerated)
+
+        def once() -> Any:
+            with self._router() as brokers:
+                attempt = self._attempt(brokers, target, request, versions, check)
+                outcome = self._finish(brokers, {target: attempt})[target]
+            if not isinstance(outcome, ClientError):
+                return outcome
+            outcome.try_command = for_user(outcome.try_command, self.settings.user)
+            if (is_repeatable or not attempt.is_sent) and not isinstance(target, Address):
+                outcome.retriable = is_transient(outcome)
+            raise outcome
+
+        return self.retry(once, is_repeatable=is_repeatable)
+
+    def ask_leaders(
+        self,
+        parts: Collection[TopicPart],
+        request_for: Callable[[list[TopicPart]], Any],
+        versions: Range,
+        action: str,
+        operation: str,
+    ) -> dict[TopicPart, Any]:
+        """Each partition's row in its leader's response, or its `ClientError`.
+
+        The partition's name follows `action`. `operation`: what the ACLs must allow on its topic.
+        """
+        found: dict[TopicPart, Any] = {}
+
+        def note(part: TopicPart, code: ErrorCode) -> ClientError:
+            needs = [Permission(operation, "topic", part[0])]
+            error = found[part] = refusal(code, f"{action} {part[0]}-{part[1]}", needs=needs)
+            error.try_command = for_user(error.try_command, self.settings.user)
+            return error
+
+        def once() -> None:
+            left = [
+                part for part in parts if getattr(found.get(part), "retriable", part not in found)
+            ]
+            for led, outcome in self._call_leaders(left, request_for, versions, note):
+                if isinstance(outcome, ClientError):
+                    outcome.retriable = is_transient(outcome)
+                    found.update(dict.fromkeys(led, outcome))
+                    continue
+                rows = {
+                    (t.name, row.partition_index): row
+                    for t in outcome.topics
+                    for row in t.partitions
+                }
+                for part in led:
+                    found[part] = rows.get(part)
+                    if (
+                        code := rows[part].error_code
+                        if part in rows
+                        else ErrorCode.network_exception
+                    ):
+                        error = note(part, code)
+                        error.retriable = has_remedy(
+                            error.code
+                        )  # Metadata tells if a topic is gone.
+            raise_worst(one for one in found.values() if getattr(one, "retriable", False))
+
+        try:
+            if parts:
+                self.retry(once)
+        except ClientError as error:
+            if error not in found.values():
+                raise
+        return found
+
+    def ask_brokers(self, request: Any, versions: Range, action: str) -> dict[int, Any]:
+        """The response of every live broker, by node id. It asks once."""
+        nodes = sorted(row.node_id for row in self.metadata(()).brokers)
+        found = self.call_each(dict.fromkeys(nodes, request), versions, checking(action))
+        return without_errors(found)
+
+    def metadata(self, topics: Collection[str] | None) -> Any:
+        """The Metadata response for these topics, or for all."""
+        with self._router() as brokers:
+            responses = brokers.describe(topics)
+            self._wait(brokers, lambda: responses)
+        return responses[0]
+
+    def retry(self, call: Callable[[], T], *, is_repeatable: bool = True) -> T:
+        """See `Cluster.retry`."""
+        timeout_s, may_time_out = self.settings.timeout_s, self._retries_timeouts and is_repeatable
+        deadline_s = time.monotonic() + timeout_s
+        while True:
+            try:
+                return call()
+            except ClientError as error:
+                if may_time_out and error.code == TIMED_OUT:
+                    deadline_s, may_time_out = time.monotonic() + timeout_s, False
+                    self._report(f"{error}; trying again")
+                elif not error.retriable or time.monotonic() >= deadline_s:
+                    raise
+            time.sleep(_RETRY_PAUSE_S)
+
+    # One attempt
+
+    def call(
+        self, target: Target, request: Any, versions: Range, check: Check | None = None
+    ) -> Any:
+        """Without `check`, the error codes in the response are the caller's to look at."""
+        return without_errors(self.call_each({target: request}, versions, check))[target]
+
+    def call_each(
+        self, requests: Mapping[Any, Any], versions: Range, check: Check | None = None
+    ) -> dict[Any, Any]:
+        """Send each target its request, all at once. Returns their responses or `ClientError`s."""
+        with self._router() as brokers:
+            attempt = partial(self._attempt, brokers, versions=versions, check=check)
+            return self._finish(brokers, {to: attempt(to, one) for to, one in requests.items()})
+
+    def coordinators(self, kind: int, keys: Collection[str]) -> dict[str, Any]:
+        """The `Address` of each coordinator as of now, or the `ClientError` that says why there is none."""
+        with self._router() as brokers:
+            targets = [CoordinatorOf(kind, key) for key in keys]
+            for target in targets:
+                brokers.recover(target, NO_COORDINATOR)
+            return self._poll_all(brokers, {to.key: partial(brokers.locate, to) for to in targets})
+
+    def _call_leaders(
+        self,
+        parts: Collection[TopicPart],
+        request_for: Callable[[list[TopicPart]], Any],
+        versions: Range,
+        note: Callable[[TopicPart, ErrorCode], object],
+    ) -> list[tuple[list[TopicPart], Any]]:
+        """The partitions of each leader, and its response or error. `note` gets the other partitions."""
+        with self._router() as brokers:
+            names = {topic for topic, _ in parts}
+            brokers.unwatch({part[0] for part in parts if not brokers.leader(part)})
+            brokers.watch(names)
+            self._wait(brokers, lambda: all(map(brokers.topic, names)))
+            leaders = {part: brokers.leader(part) for part in parts}
+            led = grouped((one and one.node_id, part) for part, one in leaders.items())
+            for part in led.pop(None, ()):
+                note(part, brokers.why_leaderless(part))
+            attempts = {
+                node: self._attempt(brokers, LeaderOf(*own[0]), request_for(own), versions, None)
+                for node, own in led.items()
+            }
+            outcomes = self._finish(brokers, attempts)
+            if None in leaders.values() or any(map(_has_error, outcomes.values())):
+                brokers.unwatch(names)  # The next call waits for new metadata.
+        return [(led[node], outcome) for node, outcome in outcomes.items()]
+
+    # Waiting
+
+    @contextmanager
+    def _router(self) -> Iterator[Brokers]:
+        idle = self._idle.setdefault(os.getpid(), [])
+        try:
+            brokers = idle.pop()
+        except IndexError:
+            brokers = Brokers(self.settings, timeout_s=self.settings.timeout_s, logs_errors=False)
+        try:
+            brokers.pump()  # It notices the connections that were closed meanwhile.
+            brokers.failures.clear()
+            yield brokers
+        except BaseException as error:
+            brokers.close()
+            if getattr(error, "code", "") == WRONG_CLUSTER:
+                self.settings = self._given.pinned()  # Unless it shares a pin, it starts anew.
+                self.close()
+            raise
+        if len(idle) < _IDLE_MAX:
+            idle.append(brokers)
+        else:
+            brokers.close()
+
+    def _attempt(
+        self, brokers: Brokers, target: Target, request: Any, versions: Range, check: Check | None
+    ) -> Attempt:
+        return Attempt(brokers, target, request, versions, check, timeout_s=self.settings.timeout_s)
+
+    def _finish(self, brokers: Brokers, attempts: Mapping[K, Attempt]) -> dict[K, Any]:
+        """Once a request has found its broker, its link keeps the time limit."""
+        polls = {key: attempt.poll for key, attempt in attempts.items()}
+        return self._poll_all(brokers, polls, lambda: all(one.pending for one in attempts.values()))
+
+    def _poll_all(
+        self,
+        brokers: Brokers,
+        polls: Mapping[K, Callable[[], Any]],
+        is_routed: Callable[[], bool] = bool,
+    ) -> dict[K, Any]:
+        outcomes: dict[K, Any] = dict.fromkeys(polls)
+
+        def is_done() -> bool:
+            for key in [key for key, outcome in outcomes.items() if outcome is None]:
+                try:
+                    outcomes[key] = polls[key]()
+                except ClientError as error:
+                    outcomes[key] = error
+            return all(outcome is not None for outcome in outcomes.values())
+
+        self._wait(brokers, is_done, is_routed)
+        return outcomes
+
+    def _wait(
+        self, brokers: Brokers, is_done: Callable[[], object], is_routed: Callable[[], bool] = bool
+    ) -> None:
+        started_s = time.monotonic()
+        while not is_done():
+            waited_s = -inf if is_routed() else time.monotonic() - started_s
+            if waited_s >= 0:
+                self._check_lookups(brokers, is_late=waited_s >= self.settings.timeout_s)
+            self._note_wait(waited_s)
+            brokers.pump(min(_TURN_S, self.settings.timeout_s - waited_s))
+        self.has_connected = True
+
+    def _check_lookups(self, brokers: Brokers, *, is_late: bool) -> None:
+        """Raise the reason why no broker answers, unless waiting may help."""
+        failures = sorted(brokers.failures.values(), key=lambda e: isinstance(e, UnreachableError))
+        is_final = is_late or bool(failures and brokers.has_tried_all)
+        for error in failures:
+            if error.code == AUTH_FAILED or (is_final and not is_transient(error)):
+                raise error
+        reasons = [one.reasons for one in failures if isinstance(one, UnreachableError)]
+        if is_final and len(reasons) == len(failures) > 0 and (is_late or not self.has_connected):
+            raise UnreachableError({address: one[address] for one in reasons for address in one})
+        if is_late and failures and failures[0].code == CANNOT_CONNECT:
+            raise failures[0]
+        if is_late:
+            text = f"cannot connect to {self.settings.bootstrap}: no response"
+            raise ClientError(text, code=CANNOT_CONNECT)
+
+    def _note_wait(self, waited_s: float) -> None:
+        if waited_s >= _REPORT_AFTER_S:
+            self._report(f"waiting for {self.settings.bootstrap} to respond")
+
+    def _report(self, reason: str) -> None:
+        on_wait, self._on_wait = self._on_wait, None
+        if on_wait is not None:
+            on_wait(reason)
+
+
+def without_errors(outcomes: dict[K, Any]) -> dict[K, Any]:
+    """The outcomes of `ask_leaders` or `call_each`. Raises one that is an error."""
+    raise_worst(one for one in outcomes.values() if isinstance(one, ClientError))
+    return outcomes
+
+
+def _has_error(outcome: Any) -> bool:
+    is_error = isinstance(outcome, ClientError)
+    return is_error or any(row.error_code for topic in outcome.topics for row in topic.partitions)
+
+
+def _close_all(idle: dict[int, list[Brokers]]) -> None:
+    own = idle.get(os.getpid(), [])
+    while own:
+        own.pop().close()

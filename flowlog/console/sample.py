@@ -10,14 +10,14 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from flowlog.base.clock import SystemClock
-from flowlog.client.cluster import Cluster, probe
+from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
+from flowlog.client.committed import Commits, commits_of_groups
 from flowlog.client.errors import NO_COORDINATOR, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.groups import GroupSummary, list_groups
-from flowlog.client.many_commits import Commits, commits_of_groups
+from flowlog.client.mismatch import probe
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.unread import Unread, unread_records
-from flowlog.client.wire_client import PICK_S
 from flowlog.errors import FlowlogError
 
 from .catalog import Catalog
@@ -61,7 +61,9 @@ class GroupSample:
 
     @property
     def is_app(self) -> bool:
-        return any(one.metadata.startswith(APP_COMMIT) for one in (self.commits or {}).values())
+        return any(
+            (one.metadata or "").startswith(APP_COMMIT) for one in (self.commits or {}).values()
+        )
 
     @property
     def has_members(self) -> bool:
@@ -180,7 +182,7 @@ def _unreachable(sample: Sample) -> set[int]:
     found = set()
     for broker in sample.catalog.brokers:
         try:
-            probe((broker.address,), PICK_S)
+            probe((broker.address,))
         except ClientError as error:
             found.add(broker.node_id)
             sample.problems.append(Problem("unreachable", f"broker {broker.node_id}", str(error)))

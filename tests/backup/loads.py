@@ -63,7 +63,7 @@ def second_version(bootstrap: str) -> Iterator[None]:
             accepted = []
 
             def accepts(address: Address) -> bool:
-                accepted[:] = [row(client.call(address, key, (version, version), request))]
+                accepted[:] = [row(client.call(address, request, (version, version)))]
                 return accepted[0].error_code == ErrorCode.none
 
             wait_until(lambda: any(map(accepts, addresses)), what=f"request {key} served")

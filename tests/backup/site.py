@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 
-from flowlog.backup.cut import Brokers, Cut
+from flowlog.backup.cut import Cut, CutTaker
 from flowlog.backup.manifest import Manifest
 from flowlog.backup.restoring import restore
 from flowlog.backup.taking import take_backup
@@ -113,17 +113,17 @@ class Site:
         return any(text in notice for notice in self.notices)
 
 
-def after_next_cut(monkeypatch: pytest.MonkeyPatch, act: Callable[[Brokers], object]) -> None:
+def after_next_cut(monkeypatch: pytest.MonkeyPatch, act: Callable[[CutTaker], object]) -> None:
     """Have `act` run once, between a cut and its copies."""
-    take_cut, left = Brokers.take_cut, [act]
+    take_cut, left = CutTaker.take_cut, [act]
 
-    def take_and_act(brokers: Brokers) -> Cut:
+    def take_and_act(brokers: CutTaker) -> Cut:
         cut = take_cut(brokers)
         if left:
             left.pop()(brokers)
         return cut
 
-    monkeypatch.setattr(Brokers, "take_cut", take_and_act)
+    monkeypatch.setattr(CutTaker, "take_cut", take_and_act)
 
 
 def numbered(start: int, end: int) -> list[tuple[str, str]]:

@@ -10,17 +10,17 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
-from uuid import UUID, uuid4
+from uuid import UUID
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from flowlog.backup.cut import Brokers
+from flowlog.backup.cut import CutTaker
 from flowlog.broker.backup_holds import BackupHolds
 from flowlog.client.settings import ClientSettings, parse_bootstrap
+from flowlog.client.wire_client import WireClient
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
-from flowlog.wire.backup import Question
 from tests.backup import loads
 from tests.backup.site import Site, after_next_cut, read
 from tests.e2e.test_examples import BROKER, Example, _bank
@@ -77,14 +77,17 @@ def test_a_pause_keeps_writes_waiting_and_ends_by_itself(
     producer = Producer({"bootstrap.servers": site.bootstrap, "linger.ms": 0})
     producer.produce("events", "before")
     assert producer.flush(30) == 0
-    with closing(Brokers(ClientSettings(site.bootstrap))) as brokers:
-        question = Question(uuid4(), pause_ms=2000, with_logs=True)
-        before = brokers._ask(address, question).logs
+    with closing(CutTaker(WireClient(ClientSettings(site.bootstrap)))) as cuts:
+
+        def logs(pause_ms):
+            return cuts._ask([address], pause_ms=pause_ms, with_logs=True)[address].logs
+
+        before = logs(2000)
         for number in range(20):
             producer.produce("events", str(number))
             producer.poll(0.005)
-            assert brokers._ask(address, question).logs == before
-        brokers._ask(address, Question(question.backup_id, pause_ms=1))
+            assert logs(2000) == before
+        logs(1)
 
     assert producer.flush(30) == 0
     values = [row.value for row in read(site.bootstrap, "events")[11:]]

@@ -9,7 +9,7 @@ import pytest
 
 from flowlog.backup import copying, taking
 from flowlog.backup.copying import read_run
-from flowlog.backup.cut import Brokers
+from flowlog.backup.cut import CutTaker
 from flowlog.backup.manifest import Manifest
 from flowlog.broker.embedded import Broker
 from flowlog.errors import FlowlogError
@@ -78,7 +78,7 @@ def test_a_cleaner_that_runs_after_the_cut_costs_no_key(
     create_table(site)
     site.send("table", [("key", "at the cut"), ("other", "1")])
 
-    def lose_the_hold(brokers: Brokers) -> None:
+    def lose_the_hold(brokers: CutTaker) -> None:
         brokers.hold_cleaners(False)
         site.send("table", [("key", "later")])
         compact_away(site, b"key", b"at the cut")
@@ -96,7 +96,7 @@ def test_the_cleaner_waits_for_a_backup(site: Site, monkeypatch: pytest.MonkeyPa
     create_table(site)
     site.send("table", [("key", "at the cut")])
 
-    def overwrite(_: Brokers) -> None:
+    def overwrite(_: CutTaker) -> None:
         for number in range(60):
             site.send("table", [("key", f"later {number}")])
             assert read(site.bootstrap, "table")[0].value == b"at the cut"
@@ -139,7 +139,7 @@ def test_topics_that_are_deleted_made_anew_or_widened(
     site.run("topics", "delete", "gone", "--yes")
     site.run("topics", "partitions", "wide", "2")
 
-    def make_anew(_: Brokers) -> None:
+    def make_anew(_: CutTaker) -> None:
         site.run("topics", "delete", "events", "--yes")
         site.run("topics", "create", "events")
         site.send("events", numbered(50, 62))

@@ -73,6 +73,7 @@ def test_the_broker_as_a_library_on_windows(run_on, monkeypatch):
 @pytest.mark.e2e
 def test_an_app_as_a_library_on_alpine(run_on, monkeypatch, flowlog_broker, tmp_path):
     run_on(libc="")
+    monkeypatch.setenv("FLOWLOG_TRANSPORT", "librdkafka")
     monkeypatch.setitem(sys.modules, "confluent_kafka", None)
     monkeypatch.setitem(sys.modules, "confluent_kafka.admin", None)
     with pytest.raises(ImportError) as raised:

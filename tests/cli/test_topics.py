@@ -13,7 +13,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.embedded import Broker
 from flowlog.broker.replication.partition import Partition
-from flowlog.client.cluster import Cluster
+from flowlog.client.wire_client import WireClient
 from flowlog.errors import KafkaError
 from flowlog.testing.broker_process import BrokerProcess
 
@@ -170,7 +170,7 @@ def test_describe_shows_the_partitions_whose_offsets_are_available(
         topics = ["-b", broker.bootstrap, "topics"]
         assert run(*topics, "create", "orders", "-p", "3")[0] == 0
         monkeypatch.setattr(Partition, "check_knows_committed", check)
-        monkeypatch.setattr(Cluster, "retry", lambda _, call: call())  # The time limit is up.
+        monkeypatch.setattr(WireClient, "retry", lambda _, call, **__: call())  # No time is left.
         code, out, err = run(*topics, "describe", "orders", "-o", "json")
 
     assert code == 0, err

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster_admin import (
-    DESCRIBE_CLUSTER,
-    DESCRIBE_PARTITIONS,
-    METADATA,
     ClusterAdmin,
     ClusterState,
     Move,
@@ -20,9 +18,12 @@ from flowlog.client.cluster_admin import (
     QuorumMember,
     QuorumState,
 )
-from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.direct.rows import api_key_of
+from flowlog.client.errors import TIMED_OUT, ClientError, refusal
 from flowlog.client.settings import Address, ClientSettings
+from flowlog.wire import messages
 
+METADATA, ALTER_CONFIGS, REASSIGN, DESCRIBE_CLUSTER, DESCRIBE_PARTITIONS = 3, 44, 45, 60, 75
 Nodes = tuple[int, ...] | None
 
 
@@ -33,8 +34,11 @@ class ScriptedAdmin(ClusterAdmin):
         super().__init__(ClientSettings("host:1"))
         self._replicas = {"eligible_leader_replicas": eligible, "last_known_elr": last_known}
         self._is_old = is_old
+        self._wire = SimpleNamespace(call=self._call, has_connected=True)
+        self._ask = partial(self._call, None)
 
-    def _call(self, api_key: int, versions: Any, request: Any) -> Any:
+    def _call(self, _target: Any, request: Any, *_: Any) -> Any:
+        api_key = api_key_of(request)
         if api_key == DESCRIBE_CLUSTER:
             brokers = [
                 SimpleNamespace(broker_id=n, host="host", port=n, rack=None, is_fenced=n == 3)
@@ -95,17 +99,19 @@ def test_unregistering_is_not_suggested_unless_it_is_known_to_help(admin: Cluste
     assert found["t-0"].startswith("no leader; replicas on 1, 2, 3; start 1, 3. If")
 
 
-def test_cancelling_a_reassignment_that_has_just_finished_is_no_error() -> None:
-    error_code = ErrorCode.no_reassignment_in_progress
-    row = SimpleNamespace(partition_index=0, error_code=error_code, error_message=None)
-    topic = SimpleNamespace(name="t", partitions=[row])
-    response = SimpleNamespace(error_code=0, error_message=None, responses=[topic])
-    admin = ClusterAdmin(ClientSettings("host:1"))
-    with patch.object(admin, "_call", return_value=response):
+def test_cancelling_a_reassignment_that_has_just_finished_is_no_error(server) -> None:
+    kinds = messages.alter_partition_reassignments
+    row = kinds.ReassignablePartitionResponse(error_code=ErrorCode.no_reassignment_in_progress)
+    topic = kinds.ReassignableTopicResponse(name="t", partitions=[row])
+    server.served[REASSIGN] = 0
+    server.handlers[REASSIGN] = lambda _: kinds.AlterPartitionReassignmentsResponse(
+        responses=[topic]
+    )
+    admin = ClusterAdmin(server.settings())
+    admin.reassign({("t", 0): None})
+    row.error_code = ErrorCode.invalid_replica_assignment
+    with pytest.raises(ClientError, match=r"move partitions \(t-0\)"):
         admin.reassign({("t", 0): None})
-        row.error_code = ErrorCode.invalid_replica_assignment
-        with pytest.raises(ClientError, match="move t-0"):
-            admin.reassign({("t", 0): None})
 
 
 def test_health_says_how_a_partition_with_one_replica_comes_back() -> None:
@@ -114,17 +120,18 @@ def test_health_says_how_a_partition_with_one_replica_comes_back() -> None:
     assert "start 3. If a disk is lost" in state.problems(0)[-1].detail
 
 
-def test_a_setting_is_sent_again_when_the_controller_changes() -> None:
-    responses = [
-        SimpleNamespace(
-            responses=[SimpleNamespace(error_code=code, error_message=None, resource_name="")]
+def test_a_setting_goes_to_the_controller_if_a_broker_does_not_forward_it(new_server) -> None:
+    nodes, kinds = {node: new_server() for node in (1, 2, 3)}, messages.incremental_alter_configs
+    for node, server in nodes.items():
+        row = kinds.AlterConfigsResourceResponse(
+            error_code=ErrorCode.none if node == 3 else ErrorCode.not_controller
         )
-        for code in (ErrorCode.not_controller, ErrorCode.none)
-    ]
-    admin = ClusterAdmin(ClientSettings("host:1"))
-    with patch.object(admin, "_call", side_effect=responses) as call:
-        admin.set_for_all_brokers("min.insync.replicas", "2")
-    assert call.call_count == 2
+        server.nodes, server.controller_id, server.served[ALTER_CONFIGS] = nodes, 3, 1
+        server.handlers[ALTER_CONFIGS] = Mock(
+            return_value=kinds.IncrementalAlterConfigsResponse(responses=[row])
+        )
+    ClusterAdmin(nodes[1].settings()).set_for_all_brokers("min.insync.replicas", "2")
+    assert [server.handlers[ALTER_CONFIGS].call_count for server in nodes.values()] == [1, 0, 1]
 
 
 def quorum_with(*, is_voter: bool | None) -> QuorumState:
@@ -137,7 +144,7 @@ def test_a_voter_is_added_once_though_controllers_change() -> None:
     """The first does not know the node yet. The second writes the change, but is deposed."""
     admin = ClusterAdmin(ClientSettings("host:1"))
     views = [quorum_with(is_voter=one) for one in (None, False, True)]
-    deposed = ClientError("deposed", code="NOT_CONTROLLER")
+    deposed = refusal(ErrorCode.not_controller, "add a voter")
     with (
         patch.object(admin, "quorum", side_effect=views),
         patch.object(admin, "add_voter", side_effect=deposed) as add_voter,

@@ -7,12 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import KafkaError
+from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, client_error, group_not_found, topic_not_found
+from flowlog.client.fallback.admin import FallbackClient
 from flowlog.client.groups import list_groups, names_for_hints
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import with_new_topic
+from flowlog.wire import messages
 
 
 @pytest.mark.parametrize(
@@ -62,22 +65,30 @@ def test_a_group_whose_coordinator_moves_is_asked_again() -> None:
     assert client_error(KafkaError(KafkaError.NOT_COORDINATOR), "x").retriable
 
 
-def test_a_list_of_groups_that_lacks_a_broker_is_refused() -> None:
-    cluster = Mock(ask_coordinators=lambda _, call: call())
-    cluster.wait.return_value = Mock(valid=[Mock()], errors=[KafkaError(KafkaError._TIMED_OUT)])
-    with pytest.raises(ClientError, match="groups of all brokers"):
-        list_groups(cluster)
-    assert names_for_hints(cluster) == []
+def test_a_list_of_groups_that_lacks_a_broker_is_refused(new_server) -> None:
+    first, second = new_server(), new_server()
+    for server, code in (first, ErrorCode.none), (second, ErrorCode.unknown_server_error):
+        kinds = messages.list_groups
+        response = kinds.ListGroupsResponse(
+            error_code=code, groups=[kinds.ListedGroup(group_id="g")]
+        )
+        server.nodes, server.served[16] = {1: first, 2: second}, 2
+        server.handlers[16] = Mock(return_value=response)
+    for properties in {}, {"log_level": "3"}:  # The second selects librdkafka.
+        cluster = Cluster(first.settings(properties))
+        with pytest.raises(ClientError, match="groups of all brokers"):
+            list_groups(cluster)
+        assert names_for_hints(cluster) == []
 
 
 def test_a_replaced_client_lives_until_its_requests_have_timed_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = Mock()
-    monkeypatch.setattr("flowlog.client.cluster.time", clock)
-    monkeypatch.setattr(Cluster, "new_admin", lambda _: set())
+    monkeypatch.setattr("flowlog.client.fallback.admin.time", clock)
+    monkeypatch.setattr(FallbackClient, "new_admin", lambda _: set())
     cluster = Cluster(ClientSettings(timeout_s=10))
-    cluster._admin = cluster.new_admin()
+    cluster.wire._admin = cluster.new_admin()
     first = weakref.ref(cluster.admin)
     for now_s, is_alive in (0, True), (2, True), (10, True), (60, False):
         clock.monotonic.return_value = now_s

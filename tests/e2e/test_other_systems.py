@@ -144,7 +144,7 @@ def test_an_app_goes_on_with_the_zero_topic_id(shop, monkeypatch, before, after)
         shop.proxy.rules = {} if ids == "real" else {METADATA: without_topic_ids}
         with monkeypatch.context() as patch:
             if ids == "zeros":
-                patch.setattr(client_topics, "id_of", lambda one: str(one.topic_id))
+                patch.setattr(client_topics, "id_of", lambda _: "A" * 22)
             with shop.worker(CLASSIC, folder=folder) as worker:
                 shop.order(1)
                 shop.expect(worker, total)
@@ -264,7 +264,7 @@ def over_tls(flowlog_broker, certificates):
         settings = ClientSettings(proxy.bootstrap, properties)
         request = messages.metadata.MetadataRequest(topics=[])
         with closing(WireClient(settings)) as wire:
-            own = wire.call(settings.addresses()[0], METADATA, (9, 12), request)
+            own = wire.call(settings.addresses()[0], request, (9, 12))
         return own.cluster_id, Cluster(settings).metadata().cluster_id
 
     with closing(BrokerProxy(flowlog_broker.bootstrap, context)) as proxy:

@@ -67,8 +67,8 @@ def _set_aside(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]
 def check_transactions(cluster: Cluster) -> Iterator[Finding]:
     """As `flowlog txn find-hanging`."""
     now_ms, limit_ms = SystemClock().now_ms(), round(MAX_TIMEOUT_S * 1000)
-    with closing(TransactionAdmin(cluster)) as admin:
-        found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=limit_ms)
+    admin = TransactionAdmin(cluster)
+    found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=limit_ms)
     if not found:
         yield Finding("transactions", "ok", "no transaction hangs")
     for one in found[:NAMES_SHOWN]:

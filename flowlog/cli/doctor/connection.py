@@ -13,7 +13,6 @@ from typing import Final
 from flowlog.base.ports import is_loopback
 from flowlog.cli.text import plural
 from flowlog.client.cluster import Cluster
-from flowlog.client.direct.connection import API_VERSIONS
 from flowlog.client.errors import AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED, ClientError
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import WireClient
@@ -108,7 +107,7 @@ def _refusal(address: Address, settings: ClientSettings, error: FlowlogError) ->
     """Why a port that accepts connections gives no metadata. Our own client tells more than librdkafka."""
     try:
         with closing(WireClient(settings)) as wire:
-            wire.call(address, API_VERSIONS, (0, 0), messages.api_versions.ApiVersionsRequest())
+            wire.call(address, messages.api_versions.ApiVersionsRequest(), (0, 0))
     except ClientError as own:
         if own.code in _DEFINITE:
             error = own

@@ -1,4 +1,4 @@
-"""`Brokers`: a client's links by node id, its metadata, and its coordinators.
+"""`Brokers`, the router: it finds leaders, coordinators and the controller, and keeps the links.
 
 Nothing moves unless the owner calls `pump`, or a method whose name begins with `wait`. The other
 methods never block: they return what is known, and start a lookup for what is not. A typical loop:
@@ -18,8 +18,9 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
@@ -27,18 +28,19 @@ from flowlog.base.logs import RARELY
 from flowlog.client.errors import (
     ACCESS_ERRORS,
     AUTH_FAILED,
-    PROTOCOL_MISMATCH,
     TIMED_OUT,
-    TLS_FAILED,
+    UNSUPPORTED,
+    WRONG_CLUSTER,
     ClientError,
     is_transient,
+    refusal,
 )
 from flowlog.client.permissions import Kind, Permission
+from flowlog.client.remedies import Remedy, remedy_for
 from flowlog.client.settings import Address, ClientSettings
-from flowlog.client.wire_client import check
 from flowlog.wire import messages
 
-from .connection import Range
+from .connection import API_VERSIONS, Range
 from .dialer import METADATA, METADATA_VERSIONS, Dialer
 from .link import Link, Pending
 from .metadata import NO_NODE, Leader, Metadata, Topic
@@ -54,28 +56,43 @@ ASK_ANOTHER_S: Final = 0.5
 """A dead machine is silent, so after this time a lookup also goes to the next broker."""
 METADATA_AGE_MS: Final = 60_000
 _LOOKUPS: Final = "lookups"
-_LINK_REFUSALS: Final = (AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED)
-"""One broker may refuse what another accepts, so lookups go on after these."""
+_WATCHED: Final = "watched topics"
+_RESPONSIVE_S: Final = 1.0
+"""So long after its answer to a lookup, a broker is taken to be alive."""
+ANY: Final = "any broker"
+"""A broker that responds. After NOT_CONTROLLER, which ZooKeeper clusters answer, the controller."""
 
 TopicPart = tuple[str, int]
 
 
+class CoordinatorOf(NamedTuple):
+    """`kind` is `GROUP` or `TRANSACTION`."""
+
+    kind: int
+    key: str
+
+
+class LeaderOf(NamedTuple):
+    topic: str
+    number: int
+
+
+Target = Address | int | CoordinatorOf | LeaderOf | Literal["any broker"]
+"""Whom a request is for. A number is a node id."""
+
+
 @dataclass(slots=True)
 class _Lookup:
-    """A request that any broker can answer."""
+    """A request that any broker can answer. It is repeated until one does."""
 
     api_key: int
     versions: Range
     make_request: Callable[[], Any]
-    due_s: float = inf
+    take: Callable[[Any], float | None]
+    """Takes the response. Returns the seconds until the next request, or None at the end."""
+    due_s: float = -inf
     """When to ask a broker, or one more."""
-    answered_s: float = -inf
     asked: dict[Address, Pending] = field(default_factory=dict)
-    error: ClientError | None = None
-
-    def want(self) -> None:
-        if not self.asked and self.error is None:
-            self.due_s = min(self.due_s, self.answered_s + RETRY_S)
 
 
 class Brokers:
@@ -87,24 +104,29 @@ class Brokers:
         *,
         timeout_s: float | None = None,
         creates_topics: bool = False,
+        logs_errors: bool = True,
     ) -> None:
         """Raises `ConfigError` if the settings cannot be used.
 
         Args:
             timeout_s: the default of `socket.timeout.ms`; see `Link.send`.
             creates_topics: whether a broker may create a watched topic that is missing.
+            logs_errors: False for an owner that raises the failures of links.
         """
         self.settings = settings
         self.last_error: ClientError | None = None
         """The last failure of any link."""
         self.last_error_s = -inf
+        self.failures: dict[Address, ClientError] = {}
+        """Why brokers have failed lookups, since one was last answered."""
         self.metadata_count = 0
         """Grows with each Metadata response."""
         self._dialer = Dialer(settings, timeout_s=timeout_s)
         self.timeout_s = self._dialer.timeout_s
         self.response_bytes_max = self._dialer.response_bytes_max
         self._bootstrap = settings.addresses()
-        self._creates_topics = creates_topics
+        self.pin = self._dialer.pin
+        self._creates_topics, self._logs_errors = creates_topics, logs_errors
         age_ms = settings.number("metadata.max.age.ms", METADATA_AGE_MS)
         interval_ms = settings.number("topic.metadata.refresh.interval.ms", age_ms)
         self._metadata_age_s = (min(age_ms, interval_ms) if interval_ms > 0 else age_ms) / 1000
@@ -112,9 +134,17 @@ class Brokers:
         self._watched: set[str] = set()
         self._is_stale = False
         """Whether `refresh` was called after the running lookup began."""
-        self._metadata_lookup = _Lookup(METADATA, METADATA_VERSIONS, self._metadata_request)
-        self._coordinators: dict[tuple[int, str], int] = {}
-        self._coordinator_lookups: dict[tuple[int, str], _Lookup] = {}
+        self._refreshed_s = -inf
+        self._refreshing = _Lookup(
+            METADATA, METADATA_VERSIONS, self._metadata_request, self._take_metadata, due_s=inf
+        )
+        self._lookups: dict[object, _Lookup] = {_WATCHED: self._refreshing}
+        self._responder, self._responded_s = self._bootstrap[0], -inf
+        """The broker that has answered the last lookup."""
+        self._needs_controller = False
+        self._coordinators: dict[CoordinatorOf, int | ClientError] = {}
+        self._wanted: dict[int, set[str]] = {}
+        """The keys whose coordinators are looked up, by kind."""
         self._links: dict[tuple[Address, str], Link] = {}
         self._passed_over_s: dict[Address, float] = {}
         """When each broker last failed a lookup, or had no news. The longest ago is asked first."""
@@ -127,12 +157,58 @@ class Brokers:
 
     # Requests
 
-    def link(self, node_id: int, lane: str = "") -> Link:
-        """The link to a node that `leader` or `coordinator` has named. Do not keep it: nodes move.
+    def locate(self, target: Target) -> Address | None:
+        """Where a request for the target goes; None while that is looked up.
+
+        Raises:
+            ClientError: the cluster names no coordinator, for now or for good. The next call asks again.
+        """
+        node_id: int | None
+        match target:
+            case Address():
+                return target
+            case CoordinatorOf():
+                node_id = self._coordinator(target)
+            case LeaderOf():
+                node_id = leader.node_id if (leader := self.leader(target)) else None
+            case int():
+                node_id = target
+            case _ if self._needs_controller:
+                node_id = self._metadata.controller_id
+            case _:
+                return self._responsive_broker()
+        if node_id is None:
+            return None
+        if node_id not in self._metadata.addresses:
+            self.refresh()
+        return self._metadata.addresses.get(node_id)
+
+    def recover(self, target: Target, code: str) -> None:
+        """Apply the remedy for the error of a request to this target."""
+        remedy = remedy_for(code)
+        if remedy in (Remedy.RETRY, Remedy.FATAL):
+            return
+        if isinstance(target, CoordinatorOf):
+            self._coordinators.pop(target, None)
+        elif target == ANY:
+            self._needs_controller = remedy is Remedy.FIND_CONTROLLER
+            self._metadata.controller_id = NO_NODE
+            self._passed_over_s[self._responder], self._responded_s = time.monotonic(), -inf
+        if remedy is Remedy.REFRESH and self._watched:
+            self.refresh()
+
+    def link(self, node: int | Address, lane: str = "") -> Link:
+        """The link to a broker that `leader` or `locate` has named. Do not keep it: nodes move.
 
         A broker answers a connection's requests one by one. Each `lane` is a connection of its own.
         """
-        return self._link(self._metadata.addresses[node_id], lane)
+        address = self._metadata.addresses[node] if isinstance(node, int) else node
+        if (link := self._links.get((address, lane))) is None:
+            on_error = partial(self._note_error, lane)
+            link = self._links[address, lane] = Link(
+                address, self._dialer, self._selector, on_dialed=self._ring, on_error=on_error
+            )
+        return link
 
     def send(
         self,
@@ -151,6 +227,9 @@ class Brokers:
         """Do the I/O that is possible, waiting up to `timeout_s` for some. It may return early.
 
         Returns whether `wake` was called since the last pump.
+
+        Raises:
+            ClientError: WRONG_CLUSTER; no broker of the cluster responds, but one of another does.
         """
         self._turn(0.0 if self._is_woken else timeout_s)
         if not self._is_woken:
@@ -184,7 +263,7 @@ class Brokers:
         """Keep the metadata of these topics too."""
         if new := set(topics) - self._watched:
             self._watched |= new
-            self._metadata_lookup.answered_s = -inf
+            self._refreshed_s = -inf
             self.refresh()
 
     def unwatch(self, topics: Iterable[str]) -> None:
@@ -196,7 +275,8 @@ class Brokers:
     def refresh(self) -> None:
         """Ask for new metadata soon, as after NOT_LEADER_OR_FOLLOWER. Calling it often is cheap."""
         self._is_stale = True
-        self._metadata_lookup.want()
+        if not (lookup := self._refreshing).asked:
+            lookup.due_s = min(lookup.due_s, self._refreshed_s + RETRY_S)
 
     def topic(self, name: str) -> Topic | None:
         """Watch a topic; return what is known of it, or None before the first response."""
@@ -213,10 +293,23 @@ class Brokers:
         self.refresh()
         return None
 
+    def why_leaderless(self, part: TopicPart) -> ErrorCode:
+        """Why `leader` names none."""
+        if (topic := self.topic(part[0])) is None or part[1] in topic.leaders:
+            return ErrorCode.leader_not_available
+        return topic.error or ErrorCode.unknown_topic_or_partition
+
+    def describe(self, topics: Collection[str] | None) -> list[Any]:
+        """Ask once for these topics, or all. The Metadata response will be appended to the list."""
+        responses: list[Any] = []
+        request = partial(_metadata_request, topics, creates=False)
+        self._lookups[object()] = _Lookup(METADATA, METADATA_VERSIONS, request, responses.append)
+        return responses
+
     @property
-    def metadata_error(self) -> ClientError | None:
-        """Why the last try to get metadata failed; None after a success."""
-        return self._metadata_lookup.error
+    def has_tried_all(self) -> bool:
+        """Whether every known address is among the `failures`."""
+        return all(address in self.failures for address in self._candidates())
 
     def wait_for_topics(self, names: Collection[str], timeout_s: float) -> dict[str, Topic]:
         """Watch these topics, and return metadata that was requested after this call began.
@@ -224,106 +317,105 @@ class Brokers:
         Raises:
             ClientError: a broker refuses this client, or none has responded in time.
         """
-        lookup, count = self._metadata_lookup, self.metadata_count
+        lookup, count = self._refreshing, self.metadata_count
         self.watch(names)
+        self.failures.clear()
         lookup.asked.clear()
-        lookup.due_s, lookup.error = -inf, None
-        self._wait_until(lambda: self.metadata_count > count, lookup, timeout_s)
+        lookup.due_s, deadline_s = -inf, time.monotonic() + timeout_s
+        while self.metadata_count == count:
+            left_s = deadline_s - time.monotonic()
+            error = min(self.failures.values(), key=is_transient, default=None)
+            if left_s <= 0 or (error and not is_transient(error) and self.has_tried_all):
+                silent = ", ".join(map(str, lookup.asked)) or self.settings.bootstrap
+                raise error or ClientError(f"{silent} did not respond in time", code=TIMED_OUT)
+            self._turn(left_s)
         missing = ErrorCode.unknown_topic_or_partition
         return {n: self._metadata.topics.get(n) or Topic(n, None, {}, missing) for n in names}
 
     def _metadata_request(self) -> Any:
-        if not self._metadata_lookup.asked:
+        if not self._refreshing.asked:
             self._is_stale = False
-        return messages.metadata.MetadataRequest(
-            topics=[messages.metadata.MetadataRequestTopic(name=name) for name in self._watched],
-            allow_auto_topic_creation=self._creates_topics,
-        )
+        return _metadata_request(self._watched, creates=self._creates_topics)
 
-    def _take_metadata(self, address: Address, response: Any, now_s: float) -> None:
-        lookup, before = self._metadata_lookup, dict(self._metadata.addresses)
-        if not response.brokers:  # It is starting.
-            self._passed_over_s[address], lookup.due_s = now_s, now_s + RETRY_S
-            return
+    def _take_metadata(self, response: Any) -> float:
+        now_s = self._refreshed_s = self._responded_s
         response.topics = [row for row in response.topics if row.name in self._watched]
         if not self._metadata.update(response, now_s):
-            self._passed_over_s[address] = now_s  # It may be cut off from the others.
-        self._close_moved(before.values())
+            self._passed_over_s[self._responder] = now_s  # It may be cut off from the others.
         self.metadata_count += 1
-        lookup.due_s = now_s + (RETRY_S if self._is_stale else self._metadata_age_s)
-        if self._watched - self._metadata.topics.keys() and self._is_stale:
-            lookup.due_s = now_s
+        if not self._is_stale:
+            return self._metadata_age_s
+        return 0.0 if self._watched - self._metadata.topics.keys() else RETRY_S
 
-    def _close_moved(self, addresses: Iterable[Address]) -> None:
-        moved = set(addresses) - set(self._metadata.addresses.values())
-        for key in [key for key in self._links if key[0] in moved]:
-            self._links.pop(key).close()
+    def _take_addresses(self, nodes: Iterable[Any]) -> tuple[Address, ...]:
+        """Note where these nodes are, and close the links to where they were."""
+        known, found = self._metadata.addresses, {n.node_id: Address(n.host, n.port) for n in nodes}
+        if not found.items() <= known.items():
+            moved = set(known.values()) - set((known | found).values())
+            known.update(found)
+            for key in [key for key in self._links if key[0] in moved]:
+                self._links.pop(key).close()
+        return tuple(found.values())
+
+    def _responsive_broker(self) -> Address | None:
+        if time.monotonic() < self._responded_s + _RESPONSIVE_S:
+            return self._responder
+        ping = _Lookup(
+            API_VERSIONS, (0, 0), messages.api_versions.ApiVersionsRequest, lambda _: None
+        )
+        self._lookups.setdefault(ANY, ping)
+        return None
 
     # Coordinators
 
-    def coordinator(self, kind: int, key: str) -> int | None:
-        """The node that coordinates a `GROUP` or a `TRANSACTION`; None while it is looked up.
+    def _coordinator(self, subject: CoordinatorOf) -> int | None:
+        found = self._coordinators.get(subject)
+        if isinstance(found, ClientError):
+            del self._coordinators[subject]
+            raise found
+        if found is None:
+            self._wanted.setdefault(subject.kind, set()).add(subject.key)
+            if subject.kind not in self._lookups:
+                self._find_coordinators(subject.kind)
+        return found
 
-        Raises:
-            ClientError: the cluster refuses to say, as with NOT_ALLOWED. The next call asks again.
-        """
-        if (node_id := self._coordinators.get((kind, key))) is not None:
-            return node_id
-        if (lookup := self._coordinator_lookups.get((kind, key))) is None:
-            request = messages.find_coordinator.FindCoordinatorRequest(key_type=kind, key=key)
-            lookup = _Lookup(FIND_COORDINATOR, (1, 3), lambda: request)
-            self._coordinator_lookups[kind, key] = lookup
-        error = lookup.error
-        if error and not is_transient(error) and error.code not in _LINK_REFUSALS:
-            lookup.error = None
-            raise error
-        lookup.want()
-        return None
+    def _find_coordinators(self, kind: int) -> None:
+        """One request names all wanted keys. Before Kafka 3.0 it can name only one."""
+        wanted, first = self._wanted[kind], min(self._wanted[kind])
+        resource: Kind = "group" if kind == GROUP else "transactional-id"
 
-    def forget_coordinator(self, kind: int, key: str) -> None:
-        """Call it after NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, or a failure of its link."""
-        self._coordinators.pop((kind, key), None)
+        def request() -> Any:
+            make = messages.find_coordinator.FindCoordinatorRequest
+            return make(key_type=kind, key=first, coordinator_keys=tuple(wanted))
 
-    def wait_for_coordinator(self, kind: int, key: str, timeout_s: float) -> int:
-        """Like `coordinator`. It also raises the last error when the time is over."""
-        if self.coordinator(kind, key) is None:
-            lookup = self._coordinator_lookups[kind, key]
-            lookup.error = None
-            self._wait_until(lambda: self.coordinator(kind, key) is not None, lookup, timeout_s)
-        return self._coordinators[kind, key]
+        def take(response: Any) -> None:
+            rows = {row.key: row for row in response.coordinators} or {first: response}
+            wanted.clear()  # Whoever still waits asks again.
+            self._take_addresses(row for row in rows.values() if not row.error_code)
+            for key, row in rows.items():
+                found = row.node_id
+                if row.error_code:
+                    action = f"find the coordinator of {key!r}"
+                    needs = [Permission("Describe", resource, key)]
+                    found = refusal(row.error_code, action, row.error_message, needs=needs)
+                    self._passed_over_s[self._responder] = self._responded_s
+                self._coordinators[CoordinatorOf(kind, key)] = found
 
-    def _take_coordinator(
-        self, subject: tuple[int, str], address: Address, response: Any, now_s: float
-    ) -> None:
-        lookup = self._coordinator_lookups[subject]
-        kind: Kind = "group" if subject[0] == GROUP else "transactional-id"
-        key = subject[1]
-        action, needs = f"find the coordinator of {key!r}", [Permission("Describe", kind, key)]
-        try:
-            check(response.error_code, action, response.error_message, needs=needs)
-        except ClientError as error:
-            lookup.error, self._passed_over_s[address] = error, now_s
-            lookup.due_s = now_s + RETRY_S if error.retriable else inf
-            return
-        before = list(self._metadata.addresses.values())
-        self._metadata.addresses[response.node_id] = Address(response.host, response.port)
-        self._close_moved(before)
-        self._coordinators[subject] = response.node_id
+        self._lookups[kind] = _Lookup(FIND_COORDINATOR, (1, 4), request, take)
 
     # The loop
+
+    def deadline_s(self) -> float:
+        """When a pump has work, unless a socket is ready before."""
+        due = [lookup.due_s for lookup in self._lookups.values()]
+        return min(due + [link.deadline_s() for link in self._links.values()])
 
     def _turn(self, timeout_s: float) -> None:
         now_s = time.monotonic()
         if self._look_up(now_s):
             timeout_s = 0.0
         if timeout_s > 0:
-            deadline_s = min(
-                self._metadata_lookup.due_s,
-                *(lookup.due_s for lookup in self._coordinator_lookups.values()),
-                *(link.deadline_s() for link in self._links.values()),
-                now_s + timeout_s,
-            )
-            timeout_s = max(0.0, deadline_s - now_s)
+            timeout_s = max(0.0, min(self.deadline_s() - now_s, timeout_s))
         for key, events in self._selector.select(timeout_s):
             if key.data is None:
                 self._alarm.recv(4096)
@@ -334,84 +426,80 @@ class Brokers:
             link.on_time(now_s)
         self._look_up(now_s)
 
-    def _wait_until(self, is_met: Callable[[], bool], lookup: _Lookup, timeout_s: float) -> None:
-        deadline_s = time.monotonic() + timeout_s
-        while not is_met():
-            left_s, error = deadline_s - time.monotonic(), lookup.error
-            if error and (left_s <= 0 or not is_transient(error)):
-                raise error
-            if left_s <= 0:
-                silent = ", ".join(map(str, lookup.asked)) or self.settings.bootstrap
-                raise ClientError(f"{silent} did not respond in time", code=TIMED_OUT)
-            self._turn(left_s)
-
     def _look_up(self, now_s: float) -> bool:
-        """Advance all lookups; return whether one was answered."""
-        is_answered = False
-        if answer := self._advance(self._metadata_lookup, now_s):
-            self._take_metadata(*answer, now_s)
-            is_answered = True
-        for subject, lookup in self._coordinator_lookups.items():
-            if answer := self._advance(lookup, now_s):
-                self._take_coordinator(subject, *answer, now_s)
-                is_answered = True
-        return is_answered
+        """Advance all lookups; return whether one was answered, or has failed."""
+        has_news = False
+        for key, lookup in list(self._lookups.items()):
+            for address in [a for a, pending in lookup.asked.items() if pending.is_done]:
+                if pending := lookup.asked.pop(address, None):
+                    self._settle(key, address, pending, now_s)
+                    has_news = True
+            if now_s >= lookup.due_s:
+                self._ask_another(lookup, now_s)
+        return has_news
 
-    def _advance(self, lookup: _Lookup, now_s: float) -> tuple[Address, Any] | None:
-        for address, pending in list(lookup.asked.items()):
-            if pending.error is not None:
-                del lookup.asked[address]
-                lookup.error, self._passed_over_s[address] = pending.error, now_s
-                lookup.due_s = now_s  # The link has a backoff.
-                if pending.error.code == "UNSUPPORTED_VERSION":
-                    lookup.due_s += ASK_ANOTHER_S
-            elif pending.is_done:
-                lookup.asked.clear()
-                lookup.due_s, lookup.answered_s, lookup.error = inf, now_s, None
-                return address, pending.response
-        if now_s >= lookup.due_s:
-            self._ask_another(lookup, now_s)
-        return None
+    def _settle(self, key: object, address: Address, pending: Pending, now_s: float) -> None:
+        lookup, error, response = self._lookups[key], pending.error, pending.response
+        is_metadata = lookup.api_key == METADATA
+        if error or (is_metadata and not response.brokers):  # Without any, the broker is starting.
+            has_backoff = error and error.code != UNSUPPORTED  # The link has.
+            self._refreshed_s = self._refreshed_s if has_backoff else now_s
+            self._passed_over_s[address] = now_s
+            lookup.due_s = now_s if has_backoff else now_s + RETRY_S
+            if error:
+                self._note_failure(address, error)
+            return
+        self._responder, self._responded_s = address, now_s
+        self.failures.clear()
+        lookup.asked.clear()
+        if is_metadata:
+            self._metadata.controller_id = response.controller_id
+            self.pin.brokers = self._take_addresses(response.brokers)
+        pause_s = lookup.take(response)
+        lookup.due_s = inf if pause_s is None else now_s + pause_s
+        if pause_s is None:
+            del self._lookups[key]
+
+    def _note_failure(self, address: Address, error: ClientError) -> None:
+        self.failures[address] = error
+        for failure in self.failures.values():
+            if failure.code == WRONG_CLUSTER and self.has_tried_all:
+                raise failure
+
+    def _candidates(self) -> tuple[Address, ...]:
+        """The bootstrap addresses stay candidates: all brokers may have moved."""
+        return *self.pin.brokers, *self._bootstrap
 
     def _ask_another(self, lookup: _Lookup, now_s: float) -> None:
-        """The bootstrap addresses stay candidates: all brokers may have moved."""
-        lookup.due_s = now_s + ASK_ANOTHER_S
+        """The pauses grow, so that a slow request does not go to every broker."""
+        lookup.due_s = now_s + ASK_ANOTHER_S * max(1, len(lookup.asked))
         self._passed_over_s.update(dict.fromkeys(lookup.asked, now_s))
-        addresses = [a for a in (*self._metadata.live, *self._bootstrap) if a not in lookup.asked]
-        if addresses:
-            address = min(addresses, key=self._rank)
-            link = self._link(address, _LOOKUPS)
-            lookup.asked[address] = link.send(
-                lookup.api_key, lookup.versions, lookup.make_request()
-            )
+        if addresses := [one for one in self._candidates() if one not in lookup.asked]:
+            address, request = min(addresses, key=self._rank), lookup.make_request()
+            link = self.link(address, _LOOKUPS)
+            lookup.asked[address] = link.send(lookup.api_key, lookup.versions, request)
 
     def _rank(self, address: Address) -> tuple[bool, float, bool]:
         link = self._links.get((address, _LOOKUPS))
         is_busy = link is not None and link.pending_count > 0
         return is_busy, self._passed_over_s.get(address, -inf), link is None
 
-    def _link(self, address: Address, lane: str) -> Link:
-        if (link := self._links.get((address, lane))) is None:
-            link = self._links[address, lane] = Link(
-                address,
-                self._dialer,
-                self._selector,
-                on_dialed=self._ring,
-                on_error=self._note_lookup_error if lane == _LOOKUPS else self._note_link_error,
-            )
-        return link
-
-    def _note_link_error(self, error: ClientError) -> None:
-        self._note_lookup_error(error)
-        self.refresh()
-
-    def _note_lookup_error(self, error: ClientError) -> None:
+    def _note_error(self, lane: str, error: ClientError) -> None:
         self.last_error, self.last_error_s = error, time.monotonic()
-        level = logging.WARNING if error.code in ACCESS_ERRORS else logging.INFO
-        log.log(level, "%s", error, extra=RARELY)
+        if lane != _LOOKUPS:
+            self.refresh()
+        if self._logs_errors:
+            is_refusal = error.code in (*ACCESS_ERRORS, WRONG_CLUSTER)
+            log.log(logging.WARNING if is_refusal else logging.INFO, "%s", error, extra=RARELY)
         if error.code == AUTH_FAILED and self.settings.on_refused_login:
             self.settings.on_refused_login()
 
     def _ring(self) -> None:
         with suppress(OSError):  # It is ringing already, or closed.
             self._bell.send(b"\0")
+
+
+def _metadata_request(topics: Collection[str] | None, *, creates: bool) -> Any:
+    kinds = messages.metadata
+    rows = None if topics is None else [kinds.MetadataRequestTopic(name=name) for name in topics]
+    return kinds.MetadataRequest(topics=rows, allow_auto_topic_creation=creates)

@@ -1,112 +1,136 @@
-"""`Call`: a request that is safe to repeat, and is repeated until a broker accepts or refuses it."""
+"""A request to a `Target`: an `Attempt` sends it once, and a `Call` until a broker accepts or refuses it.
+
+Neither blocks. The owner pumps the brokers until `due_s`, and polls.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
 
-from kio.schema.errors import ErrorCode
+from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, UNSUPPORTED, ClientError
+from flowlog.client.remedies import has_remedy
+from flowlog.client.settings import Address
 
-from flowlog.client.errors import NOT_ALLOWED, ClientError, denial
-from flowlog.client.permissions import Permission
-
-from .brokers import Brokers
+from .brokers import Brokers, CoordinatorOf, LeaderOf, Target
 from .connection import Range
 from .link import Pending
+from .rows import Check, api_key_of
 
 BACKOFF_S: Final = 0.005
 """Short: after each commit a coordinator is busy for a few milliseconds."""
 BACKOFF_MAX_S: Final = 0.5
-UNSUPPORTED: Final = "UNSUPPORTED_VERSION"
+LOOK_AGAIN_S: Final = 1.0
+"""A dead machine is silent, so after this silence the cluster is asked for its successor."""
 _LANE: Final = "calls"
-
-
-def refusal(
-    code: int, action: str, message: str | None = None, *, needs: Sequence[Permission] = ()
-) -> ClientError:
-    """The error for a code in a response. `action` completes "cannot ..."."""
-    error = ErrorCode(code)
-    name = error.name.upper()
-    return denial(name, action, needs) or ClientError(
-        f"cannot {action}: {message or error.name.replace('_', ' ')}",
-        code=NOT_ALLOWED if name.endswith("_AUTHORIZATION_FAILED") else error.name.upper(),
-        # Brokers also call a batch corrupt that they will never take.
-        retriable=error.retriable and error is not ErrorCode.corrupt_message,
-    )
 
 
 def next_backoff_s(backoff_s: float) -> float:
     return min(max(BACKOFF_S, 2 * backoff_s), BACKOFF_MAX_S)
 
 
-class Call:
-    """It never blocks: its owner pumps the brokers, and polls it."""
+class Attempt:
+    """When it fails, the router has applied the error's remedy."""
 
     def __init__(
         self,
         brokers: Brokers,
-        target: tuple[int, str] | Callable[[], int | None],
-        api_key: int,
-        versions: Range,
+        target: Target,
         request: Any,
+        versions: Range,
+        check: Check | None = None,
         *,
-        errors_of: Callable[[Any], Iterable[ClientError]],
+        timeout_s: float | None = None,
     ) -> None:
-        """Args:
-        target: the kind and key of a coordinator, or a function that names a node if it can.
-        errors_of: the errors in a response.
-        """
+        """`timeout_s`: see `Link.send`."""
+        self.address: Address | None = None
+        self.pending: Pending | None = None
+        """Like `address`, None until the target is found."""
+        self.due_s = inf
+        self._is_looking = False
+        self._brokers, self._target, self._check = brokers, target, check
+        self._request, self._timeout_s = (api_key_of(request), versions, request), timeout_s
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether a broker may have seen the request."""
+        return self.pending is not None and self.pending.sent_s < inf
+
+    def poll(self) -> Any:
+        """The response; None until then. Raises `ClientError`."""
+        if self.pending is None:
+            if (address := self._brokers.locate(self._target)) is None:
+                return None
+            self.address, link = address, self._brokers.link(address, _LANE)
+            self.pending = link.send(*self._request, timeout_s=self._timeout_s)
+        if not self.pending.is_done and isinstance(self._target, CoordinatorOf | LeaderOf):
+            self._follow_target()
+        if not self.pending.is_done:
+            return None
+        try:
+            response = self.pending.result()
+            if self._check is not None:
+                self._check(response)
+        except ClientError as error:
+            self._brokers.recover(
+                self._target, CANNOT_CONNECT if self.pending.error else error.code
+            )
+            raise
+        return response
+
+    def hang_up(self) -> None:
+        """Fail a request that has no response yet, so that it holds up no other."""
+        if self.address and self.pending and not self.pending.is_done:
+            self._brokers.link(self.address, _LANE).close()
+
+    def _follow_target(self) -> None:
+        now_s = time.monotonic()
+        if now_s >= self.due_s or self.due_s == inf:
+            self._is_looking, self.due_s = self.due_s < inf, now_s + LOOK_AGAIN_S
+            if self._is_looking:
+                self._brokers.recover(self._target, TIMED_OUT)
+        if self._is_looking:
+            self._is_looking = False
+            with suppress(ClientError):  # There is no successor yet; ask again when it is due.
+                if self._brokers.locate(self._target) not in (None, self.address):
+                    self.hang_up()
+                self._is_looking = True
+
+
+class Call:
+    """For a request that is safe to repeat."""
+
+    def __init__(
+        self, brokers: Brokers, target: Target, request: Any, versions: Range, check: Check
+    ) -> None:
         self.error: ClientError | None = None
         """Why the last attempt failed."""
         self.is_in_doubt = False
         """Whether an attempt that failed may have taken effect, or still may."""
         self.due_s = inf
-        """The end of a backoff."""
-        self._brokers, self._target, self._errors_of = brokers, target, errors_of
-        self._send = partial(
-            brokers.send, api_key=api_key, versions=versions, request=request, lane=_LANE
-        )
-        self._pending: Pending | None = None
-        self._backoff_s = 0.0
+        self._new_attempt = partial(Attempt, brokers, target, request, versions, check)
+        self._attempt = self._new_attempt()
+        self._backoff_s, self._retry_s = 0.0, -inf
 
     def poll(self) -> Any:
         """The response, once it has no error; None until then. Raises `ClientError` if refused."""
-        if self._pending is None and (self.due_s == inf or time.monotonic() >= self.due_s):
-            self.due_s, target = inf, self._target
-            node_id = target() if callable(target) else self._brokers.coordinator(*target)
-            if node_id is not None:
-                self._pending = self._send(node_id)
-        if (pending := self._pending) is None or not pending.is_done:
+        if time.monotonic() < self._retry_s:
             return None
-        self._pending = None
-        if pending.error is not None:
-            if pending.error.code == UNSUPPORTED:
-                raise pending.error
-            self._retry(pending.error, was_seen=pending.sent_s < inf)
-        elif errors := list(self._errors_of(pending.response)):
-            error = min(errors, key=lambda one: one.retriable)
-            if not error.retriable:
-                raise error
-            self._retry(error, was_seen=True)
-        else:
-            return pending.response
-        return None
-
-    def _retry(self, error: ClientError, *, was_seen: bool) -> None:
-        self.error = error
-        if error.code != "CONCURRENT_TRANSACTIONS":
-            self.is_in_doubt |= was_seen
-            if not callable(self._target):
-                self._brokers.forget_coordinator(*self._target)
-        self._backoff_s = next_backoff_s(self._backoff_s)
-        self.due_s = time.monotonic() + self._backoff_s
-
-
-def top_error(action: str, *needs: Permission) -> Callable[[Any], list[ClientError]]:
-    """`errors_of` for a response that has one error code."""
-    return lambda response: (
-        [refusal(response.error_code, action, needs=needs)] if response.error_code else []
-    )
+        attempt = self._attempt
+        try:
+            response = attempt.poll()
+        except ClientError as error:
+            # One broker may refuse a login that another accepts.
+            is_of_link = attempt.pending and attempt.pending.error and error.code != UNSUPPORTED
+            if not (is_of_link or has_remedy(error.code)):
+                raise
+            self.error, self._attempt = error, self._new_attempt()
+            self.is_in_doubt |= attempt.is_sent and error.code != "CONCURRENT_TRANSACTIONS"
+            self._backoff_s = next_backoff_s(self._backoff_s)
+            self.due_s = self._retry_s = time.monotonic() + self._backoff_s
+            return None
+        self.due_s = attempt.due_s
+        return response

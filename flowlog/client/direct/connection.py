@@ -1,6 +1,6 @@
-"""A blocking connection to a broker: TLS, the served versions, the login, and why it failed.
+"""The blocking start of a connection: TLS, the served versions, the login, and why it failed.
 
-`WireClient` sends its requests on it. A `direct.link.Link` takes over its socket after the login.
+A `Link` takes over its socket after the login.
 """
 
 from __future__ import annotations
@@ -19,16 +19,18 @@ from flowlog.client.errors import (
     CANNOT_CONNECT,
     TIMED_OUT,
     TLS_FAILED,
+    UNSUPPORTED,
     ClientError,
     NotServingError,
+    UnreachableError,
 )
 from flowlog.client.mismatch import is_refusal
 from flowlog.client.settings import Address
-from flowlog.security.sasl import LoginError, SaslLogin, advance
+from flowlog.security.sasl import AUTHENTICATE, LoginError, SaslLogin, advance
 from flowlog.security.tls import describe
 from flowlog.wire import codec, messages
 from flowlog.wire.primitives import ProtocolError
-from flowlog.wire.schema import is_flexible
+from flowlog.wire.schema import api_name, is_flexible
 
 CLIENT_ID: Final = "flowlog"
 API_VERSIONS: Final = 18
@@ -56,7 +58,10 @@ class Connection:
         self._client_id = client_id.encode()
         self._numbers = itertools.count(1)
         self.login_due_s = -math.inf
-        self.socket = socket.create_connection((address.host, address.port), connect_s)
+        try:
+            self.socket = socket.create_connection((address.host, address.port), connect_s)
+        except (OSError, UnicodeError) as error:
+            raise UnreachableError({address: error}) from None
         try:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
@@ -66,7 +71,7 @@ class Connection:
             self.close()
             raise
         self.socket.settimeout(timeout_s)
-        self._served: Mapping[int, Range] = {
+        self.served: Mapping[int, Range] = {
             row.api_key: (row.min_version, row.max_version) for row in response.api_keys
         }
 
@@ -74,20 +79,23 @@ class Connection:
         """Log in at first, and again before the session ends."""
         if (started_s := time.monotonic()) < self.login_due_s:
             return
+        self.version(AUTHENTICATE, (0, 1))  # Before Kafka 1.0, a login has no such requests.
         requests, response = login.requests(), None
         while isinstance(step := advance(requests, response), tuple):
-            response = self.call(*step)
+            api_key, highest, request = step
+            response = self.call(api_key, self.version(api_key, (0, highest)), request)
         self.login_due_s = started_s + step
 
     def version(self, api_key: int, versions: Range) -> int:
         """The highest version that both sides know. Raises `ClientError`."""
-        lowest, highest = self._served.get(api_key, (0, -1))
+        lowest, highest = self.served.get(api_key, (0, -1))
         version = min(highest, versions[1])
         if version < max(lowest, versions[0]):
+            name = api_name(api_key).title().replace("_", "")
             raise ClientError(
-                f"{self._address} does not serve request {api_key} in a version from "
+                f"{self._address} does not serve {name} in a version from "
                 f"{versions[0]} to {versions[1]}",
-                code="UNSUPPORTED_VERSION",
+                code=UNSUPPORTED,
             )
         return version
 
@@ -141,7 +149,7 @@ def read_response(api_key: int, version: int, number: int, frame: memoryview) ->
 
 def may_be_mismatch(error: OSError | EOFError) -> bool:
     """Whether a listener with another security protocol can cause it; see `find_mismatch`."""
-    return not isinstance(error, TimeoutError | ConnectionRefusedError)
+    return not isinstance(error, TimeoutError)
 
 
 def connection_error(error: OSError | EOFError, address: Address, *, was_open: bool) -> ClientError:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from flowlog.client.mismatch import find_mismatch
+from flowlog.client.pin import ClusterPin
 from flowlog.client.settings import FETCH_TIMEOUT_MS, Address, ClientSettings
-from flowlog.security.sasl import client_login
-from flowlog.security.tls import client_tls
+from flowlog.client.tokens import KeptToken
+from flowlog.security.sasl import LoginError, SaslLogin, client_login
+from flowlog.security.tls import Tls, client_tls
 from flowlog.wire import messages
 
 from .connection import (
@@ -30,8 +32,10 @@ class Dialer:
     def __init__(self, settings: ClientSettings, *, timeout_s: float | None = None) -> None:
         """Raises `ConfigError` if the settings for TLS or the login cannot be used."""
         self.settings = settings
-        self.login = client_login(settings.properties)
-        self._tls = client_tls(settings.properties)
+        self.pin = pin = settings.pin or ClusterPin()
+        with pin.lock:
+            pin.credentials = pin.credentials or _credentials(settings)
+        self._tls, self.login, self._token = pin.credentials
         self._client_id = str(settings.properties.get("client.id", CLIENT_ID))
         self._known: set[Address] = set()
         """Those that have accepted our security protocol."""
@@ -50,7 +54,10 @@ class Dialer:
 
     def open(self, address: Address, connection: Connection | None) -> Connection:
         """Connect, unless a connection is given, and log in. It blocks. Raises `ClientError`."""
+        is_new = connection is None
         try:
+            if self._token is not None:
+                self._token.get()  # Within the login, its error would lose its hint.
             connection = connection or Connection(
                 address,
                 self._tls.current() if self._tls else None,
@@ -61,20 +68,33 @@ class Dialer:
             connection.socket.settimeout(self.timeout_s)
             if self.login is not None:
                 connection.log_in_if_due(self.login)
-            elif address not in self._known:  # A listener that wants a login hangs up only now.
-                version = connection.version(METADATA, METADATA_VERSIONS)
-                connection.call(METADATA, version, messages.metadata.MetadataRequest(topics=[]))
+            if is_new and METADATA in connection.served:  # A controller's listener lacks it.
+                version = connection.version(METADATA, (1, METADATA_VERSIONS[1]))
+                request = messages.metadata.MetadataRequest(topics=[])
+                self.pin.check(connection.call(METADATA, version, request).cluster_id, address)
         except Exception as error:
             if connection is not None:
                 connection.close()
             if not isinstance(error, OSError | EOFError):
                 raise
+            if isinstance(error, LoginError) and self._token is not None:
+                self._token.forget()
             is_suspect = address not in self._known and may_be_mismatch(error)
             mismatch = find_mismatch(self.settings, address) if is_suspect else None
             was_open = connection is not None
             raise mismatch or connection_error(error, address, was_open=was_open) from None
         self._known.add(address)
         return connection
+
+
+def _credentials(settings: ClientSettings) -> tuple[Tls | None, SaslLogin | None, KeptToken | None]:
+    properties: dict[str, Any] = dict(settings.properties)
+    token = None
+    if callable(callback := properties.get("oauth_cb")):
+        token = KeptToken(callback, properties.get("sasl.oauthbearer.config"))
+        properties["oauth_cb"] = token.get
+    login = client_login(properties)
+    return client_tls(properties), login, token if login and login.get_token else None
 
 
 class Dial:

@@ -17,15 +17,16 @@ from typing import Any, Final, Literal
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
+from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, refusal
 from flowlog.client.permissions import Permission
-from flowlog.client.wire_client import check
+from flowlog.client.remedies import has_remedy
 from flowlog.records.committed import read_committed
 from flowlog.wire import messages
 
-from .brokers import Brokers
+from .brokers import Brokers, LeaderOf
 from .cursor import NO_EPOCH, Cursor, TopicPart
 from .link import Pending
+from .rows import list_offsets_request
 
 FETCH: Final = 1
 LIST_OFFSETS: Final = 2
@@ -42,21 +43,6 @@ MISSING_S: Final = 10.0
 """Brokers learn of a new topic one by one, so it counts as missing only after this time."""
 SHARE_MIN_BYTES: Final = 64 * 1024
 _FIRST_TOPIC_ID_VERSION: Final = 13
-_WHILE_MOVING: Final = frozenset(
-    {
-        ErrorCode.not_leader_or_follower,
-        ErrorCode.leader_not_available,
-        ErrorCode.replica_not_available,
-        ErrorCode.offset_not_available,
-        ErrorCode.fenced_leader_epoch,
-        ErrorCode.unknown_leader_epoch,
-        ErrorCode.unknown_topic_or_partition,
-        ErrorCode.unknown_topic_id,
-        ErrorCode.inconsistent_topic_id,
-        ErrorCode.kafka_storage_error,
-        ErrorCode.request_timed_out,
-    }
-)
 
 Cause = Literal["out of range", "truncated", "recreated"]
 
@@ -174,7 +160,7 @@ class Fetching:
                 cursor.topic_id, cursor.high_watermark = topic.topic_id, -1
                 if cursor.position >= 0:
                     self._jump(cursor, 0, "recreated")
-        elif topic.error and topic.error not in _WHILE_MOVING:
+        elif topic.error and not has_remedy(refusal(topic.error, "read").code):
             self._refuse(cursor, topic.error, now_s)
         elif now_s > cursor.missing_s + MISSING_S:
             cursor.missing_s = now_s
@@ -248,19 +234,8 @@ class Fetching:
         self._note(lane, _Request(node_id, cursors, pending, wait_ms))
 
     def _list_offsets(self, node_id: int, cursors: list[Cursor]) -> None:
-        kinds = messages.list_offsets.request
-        by_topic: dict[str, list[Any]] = {}
-        for cursor in cursors:
-            row = kinds.ListOffsetsPartition(
-                partition_index=cursor.part[1],
-                current_leader_epoch=self._epoch_of(cursor),
-                timestamp=cursor.fetch_offset,
-            )
-            by_topic.setdefault(cursor.part[0], []).append(row)
-        topics = [kinds.ListOffsetsTopic(name=n, partitions=rows) for n, rows in by_topic.items()]
-        request = kinds.ListOffsetsRequest(
-            replica_id=-1, isolation_level=READ_COMMITTED, topics=topics
-        )
+        asked = [(*one.part, one.fetch_offset, self._epoch_of(one)) for one in cursors]
+        request = list_offsets_request(asked, is_committed=True)
         pending = self._brokers.send(node_id, LIST_OFFSETS, (2, 7), request, lane=QUICK)
         self._note(QUICK, _Request(node_id, cursors, pending, 0))
 
@@ -353,20 +328,17 @@ class Fetching:
     def _refuse(self, cursor: Cursor, code: ErrorCode, now_s: float) -> None:
         cursor.is_caught_up, cursor.retry_s = False, now_s + self._limits.backoff_s
         topic, number = cursor.part
-        if code in _WHILE_MOVING:
-            self._brokers.refresh()
+        error = refusal(code, f"read {topic}-{number}", needs=[Permission("Read", "topic", topic)])
+        if has_remedy(error.code):
+            self._brokers.recover(LeaderOf(topic, number), error.code)
         elif code == ErrorCode.offset_out_of_range:
             self._leave_range(cursor)
         elif code == ErrorCode.corrupt_message:
             cursor.error = cursor.damage("the broker reports damage", cursor.fetch_offset)
+        elif error.code == NOT_ALLOWED:
+            cursor.error = error
         else:
-            try:
-                check(code, f"read {topic}-{number}", needs=[Permission("Read", "topic", topic)])
-            except ClientError as error:
-                if code == ErrorCode.topic_authorization_failed:
-                    cursor.error = error
-                else:
-                    self.errors.append(error)
+            self.errors.append(error)
 
     def _leave_range(self, cursor: Cursor) -> None:
         # A leader also says so if it does not know the epoch. If its own is older, its log is another.

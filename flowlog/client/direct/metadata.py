@@ -42,15 +42,12 @@ class Metadata:
     def __init__(self) -> None:
         self.addresses: dict[int, Address] = {}
         """The last address of every broker that was ever named."""
-        self.live: list[Address] = []
+        self.controller_id = NO_NODE
         self.topics: dict[str, Topic] = {}
         self._doubted_s: dict[tuple[str, int], float] = {}
 
     def update(self, response: Any, now_s: float) -> bool:
-        """Take a Metadata response; return whether it has news about a topic."""
-        found = {row.node_id: Address(row.host, row.port) for row in response.brokers}
-        self.addresses.update(found)
-        self.live = list(found.values())
+        """Take the topics of a Metadata response; return whether it has news about one."""
         topics = {row.name: self._topic(row, now_s) for row in response.topics}
         has_news = any(self.topics.get(name) != topic for name, topic in topics.items())
         self.topics.update(topics)

@@ -1,30 +1,45 @@
-"""Commits a member's offsets outside a transaction, and what that shares with one inside."""
+"""The requests that commit and read a group's offsets."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
 
-from flowlog.client.errors import ClientError
 from flowlog.client.permissions import Permission
 from flowlog.wire import messages
 
-from .brokers import GROUP, Brokers
-from .call import Call, refusal
-
-OFFSET_COMMIT: Final = 8
+from .brokers import GROUP, Brokers, CoordinatorOf, TopicPart
+from .call import Call
+from .rows import Check, checking, topic_rows
 
 Membership = tuple[str, str, int, str | None]
 """The group, the member's id, its epoch or generation, and its instance id."""
-Offsets = Sequence[tuple[str, int, int, str | None]]
-"""Topic, partition, offset and metadata."""
+
+
+class OffsetEntry(NamedTuple):
+    """A committed offset; -1 if there is none."""
+
+    topic: str
+    partition: int
+    offset: int
+    metadata: str | None
+    leader_epoch: int = -1
+    """Of the record before the offset. With it, the next reader notices a truncated log (KIP-320)."""
+
+
+Offsets = Sequence[OffsetEntry]
 
 
 def commit_offsets(brokers: Brokers, offsets: Offsets, member: Membership) -> Call:
-    """The call that commits them."""
+    """The call that commits them outside a transaction."""
+    target, versions = CoordinatorOf(GROUP, member[0]), (2 if member[3] is None else 7, 9)
+    return Call(brokers, target, commit_request(offsets, member), versions, commit_check(member[0]))
+
+
+def commit_request(offsets: Offsets, member: Membership) -> Any:
     group, member_id, generation, instance_id = member
     kinds = messages.offset_commit
-    request = kinds.OffsetCommitRequest(
+    return kinds.OffsetCommitRequest(
         group_id=group,
         member_id=member_id,
         generation_id_or_member_epoch=generation,
@@ -33,31 +48,40 @@ def commit_offsets(brokers: Brokers, offsets: Offsets, member: Membership) -> Ca
             offsets, kinds.OffsetCommitRequestTopic, kinds.OffsetCommitRequestPartition
         ),
     )
-    versions = (2 if instance_id is None else 7, 9)
-    errors_of = commit_errors(group)
-    return Call(brokers, (GROUP, group), OFFSET_COMMIT, versions, request, errors_of=errors_of)
 
 
 def rows_by_topic(offsets: Offsets, topic_kind: Any, partition_kind: Any) -> list[Any]:
-    """The `topics` of a request."""
-    topics: dict[str, list[Any]] = {}
-    for topic, partition, offset, metadata in offsets:
-        # confluent-kafka commits a C string with its NUL, and reads beyond one that has none.
-        text = "" if metadata is None else metadata + "\0"
-        row = partition_kind(
-            partition_index=partition, committed_offset=offset, committed_metadata=text
+    """The `topics` of a commit."""
+
+    def row(entry: OffsetEntry) -> Any:
+        return partition_kind(
+            partition_index=entry.partition,
+            committed_offset=entry.offset,
+            committed_leader_epoch=entry.leader_epoch,
+            # confluent-kafka commits a C string with its NUL, and reads beyond one that has none.
+            committed_metadata="" if entry.metadata is None else entry.metadata + "\0",
         )
-        topics.setdefault(topic, []).append(row)
-    return [topic_kind(name=name, partitions=rows) for name, rows in topics.items()]
+
+    return topic_rows(topic_kind, ((entry.topic, row(entry)) for entry in offsets))
 
 
-def commit_errors(group: str, *needs: Permission) -> Callable[[Any], Iterator[ClientError]]:
-    """`errors_of` for the response."""
+def commit_check(group: str, *needs: Permission) -> Check:
+    return checking(
+        "commit", Permission("Read", "group", group), Permission("Read", "topic"), *needs
+    )
 
-    def errors_of(response: Any) -> Iterator[ClientError]:
-        for topic in response.topics:
-            for code in {row.error_code for row in topic.partitions} - {0}:
-                own = Permission("Read", "group", group), Permission("Read", "topic", topic.name)
-                yield refusal(code, "commit", needs=(*own, *needs))
 
-    return errors_of
+def offsets_request(group: str, parts: Iterable[TopicPart], *, is_stable: bool = False) -> Any:
+    """`is_stable`: offsets that an open transaction holds are refused; it needs version 7."""
+    kinds = messages.offset_fetch
+    topics = topic_rows(kinds.OffsetFetchRequestTopic, parts, "partition_indexes")
+    return kinds.OffsetFetchRequest(group_id=group, topics=topics, require_stable=is_stable)
+
+
+def entries_in(response: Any) -> Iterator[OffsetEntry]:
+    """Those of an OffsetFetch response, or of one of its groups."""
+    for topic in response.topics:
+        for row in topic.partitions:
+            metadata = row.metadata.removesuffix("\0") if row.metadata else None
+            offset, epoch = row.committed_offset, row.committed_leader_epoch
+            yield OffsetEntry(topic.name, row.partition_index, offset, metadata, epoch)

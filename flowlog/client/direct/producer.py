@@ -21,8 +21,9 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.logs import RARELY
-from flowlog.client.errors import TIMED_OUT, TOPIC_NOT_FOUND, ClientError
+from flowlog.client.errors import TIMED_OUT, UNSUPPORTED, ClientError, refusal
 from flowlog.client.permissions import Permission
+from flowlog.client.remedies import has_remedy
 from flowlog.records.batch import (
     HEADER,
     HEADER_BYTES,
@@ -38,14 +39,14 @@ from flowlog.records.builder import seal
 from flowlog.records.compression import compress
 from flowlog.wire import messages
 
-from .brokers import Brokers, TopicPart
-from .call import UNSUPPORTED, Call, next_backoff_s, refusal, top_error
+from .brokers import ANY, Brokers, LeaderOf, TopicPart
+from .call import Call, next_backoff_s
 from .link import Pending
+from .rows import checking, topic_rows
 
 log: Final = logging.getLogger("flowlog.client")
 
 PRODUCE: Final = 0
-INIT_PRODUCER_ID: Final = 22
 IN_FLIGHT_MAX: Final = 5
 """Batches of a partition, and requests of a link."""
 REQUEST_BYTES: Final = 1_000_000
@@ -62,7 +63,7 @@ GiveUp = Callable[[], bool]
 
 
 class DeliveryError(ClientError):
-    """Records cannot be written to `topic`. The code is the protocol's name, unless we have our own."""
+    """Records cannot be written to `topic`."""
 
     def __init__(self, topic: str, error: ClientError) -> None:
         super().__init__(
@@ -182,8 +183,8 @@ class Producer:
             due_s = min([inf, *(queue.due_s for queue in self._queues.values() if queue.due_s > 0)])
             due_s = min(due_s, self._call.due_s if self._call else inf)
             timeout_s = min(timeout_s, max(0.0, due_s - time.monotonic()))
-        self.brokers.pump(timeout_s)
         try:
+            self.brokers.pump(timeout_s)
             self._take_responses()
             self._check_stalls()
             self._send()
@@ -247,15 +248,7 @@ class Producer:
             request = messages.init_producer_id.InitProducerIdRequest(
                 transactional_id=None, transaction_timeout_ms=2**31 - 1
             )
-            errors_of = top_error("get a producer id")
-            self._call = Call(
-                self.brokers,
-                self._any_leader,
-                INIT_PRODUCER_ID,
-                (0, 4),
-                request,
-                errors_of=errors_of,
-            )
+            self._call = Call(self.brokers, ANY, request, (0, 4), checking("get a producer id"))
         if (response := self._call.poll()) is None:
             return ()
         self._call = None
@@ -265,9 +258,6 @@ class Producer:
     def _take_id(self, producer_id: int, epoch: int) -> None:
         self._id, self._epoch = producer_id, epoch
         self._sequences.clear()
-
-    def _any_leader(self) -> int | None:
-        return next((one.node_id for one in map(self.brokers.leader, self._queues) if one), None)
 
     # Sending
 
@@ -338,18 +328,15 @@ class Producer:
 
     def _request(self, batches: list[tuple[_Queue, _Batch]]) -> Any:
         kinds = messages.produce
-        topics: dict[str, list[Any]] = {}
-        for queue, batch in batches:
-            row = kinds.PartitionProduceData(index=queue.part[1], records=batch.encoded)
-            topics.setdefault(queue.part[0], []).append(row)
+        rows = (
+            (queue.part[0], kinds.PartitionProduceData(index=queue.part[1], records=batch.encoded))
+            for queue, batch in batches
+        )
         return kinds.ProduceRequest(
             transactional_id=self.transactional_id,
             acks=-1,
             timeout_ms=self._ack_timeout_ms,
-            topic_data=[
-                kinds.TopicProduceData(name=name, partition_data=rows)
-                for name, rows in topics.items()
-            ],
+            topic_data=topic_rows(kinds.TopicProduceData, rows, "partition_data"),
         )
 
     # Responses
@@ -383,7 +370,7 @@ class Producer:
             needs = [Permission("Write", "topic", topic)]
             action = f"write to {topic}-{partition}"
             error = refusal(row.error_code, action, row.error_message, needs=needs)
-            if not error.retriable:
+            if not has_remedy(error.code):
                 raise DeliveryError(topic, error)
             self._retry(queue, error)
 
@@ -391,8 +378,7 @@ class Producer:
         queue.rewind()
         queue.error, queue.backoff_s = error, next_backoff_s(queue.backoff_s)
         queue.due_s = time.monotonic() + queue.backoff_s
-        if error is None or error.code != "CONCURRENT_TRANSACTIONS":
-            self.brokers.refresh()
+        self.brokers.recover(LeaderOf(*queue.part), error.code if error else TIMED_OUT)
 
     def _check_stalls(self) -> None:
         now_s = time.monotonic()
@@ -401,10 +387,7 @@ class Producer:
         self._next_look_s = now_s + STALL_S
         for (topic, partition), queue in self._queues.items():
             if 0 < self.partition_count(topic) <= partition:  # It was created again, smaller.
-                gone = refusal(
-                    ErrorCode.unknown_topic_or_partition, f"write to {topic}-{partition}"
-                )
-                raise DeliveryError(topic, gone)
+                raise DeliveryError(topic, missing_partition(topic, partition))
             error = queue.error or (self._call and self._call.error)
             if now_s >= queue.batches[0].added_s + self._delivery_timeout_s:
                 reason = error or self.brokers.last_error or "no broker responds"
@@ -418,14 +401,19 @@ class Producer:
     def _check_missing(self, name: str, code: ErrorCode) -> None:
         needs = [Permission("Write", "topic", name)]
         error = refusal(code or ErrorCode.leader_not_available, f"write to {name}", needs=needs)
-        if not error.retriable:
+        if not has_remedy(error.code):
             raise DeliveryError(name, error)
         now_s = time.monotonic()
         if code is not ErrorCode.unknown_topic_or_partition:
             self._missing_since_s.pop(name, None)
         elif now_s >= self._missing_since_s.setdefault(name, now_s) + self._topic_wait_s:
             del self._missing_since_s[name]
-            raise DeliveryError(name, ClientError(str(error), code=TOPIC_NOT_FOUND))
+            raise DeliveryError(name, error)
+
+
+def missing_partition(topic: str, partition: int) -> ClientError:
+    text = f"cannot write to {topic}-{partition}: unknown partition"
+    return ClientError(text, code="PARTITION_NOT_FOUND")
 
 
 def _has_next(queue: _Queue) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Final
 
 from flowlog.client.settings import ClientSettings
@@ -91,6 +92,13 @@ def unsupported(settings: ClientSettings) -> str | None:
         if name not in HONOURED or not _is_among(str(value).strip().lower(), HONOURED[name]):
             return name
     return _unsupported_login(settings) if settings.protocol.startswith("sasl") else None
+
+
+def may_administer(settings: ClientSettings) -> bool:
+    """Like `unsupported`, without the properties that only producers and consumers read."""
+    unread = {*_FETCHING, *_PRODUCING, *_GROUPS, "group.instance.id"}
+    read = {name: value for name, value in settings.properties.items() if name not in unread}
+    return unsupported(replace(settings, properties=read)) is None
 
 
 def _is_among(text: str, values: Collection[str] | range | None) -> bool:

@@ -10,25 +10,22 @@ that are still under way, which could otherwise land in the next transaction.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Any, Final
+from typing import Any
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.errors import TIMED_OUT, UNSUPPORTED, ClientError, refusal
 from flowlog.client.permissions import Permission
+from flowlog.client.remedies import has_remedy
 from flowlog.records.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from flowlog.wire import messages
 
-from .brokers import GROUP, TRANSACTION, Brokers, TopicPart
-from .call import UNSUPPORTED, Call, refusal, top_error
-from .connection import API_VERSIONS, Range
-from .offset_commit import Membership, Offsets, commit_errors, rows_by_topic
-from .producer import INIT_PRODUCER_ID, DeliveryError, GiveUp, Producer
-
-ADD_PARTITIONS_TO_TXN: Final = 24
-ADD_OFFSETS_TO_TXN: Final = 25
-END_TXN: Final = 26
-TXN_OFFSET_COMMIT: Final = 28
+from .brokers import GROUP, TRANSACTION, Brokers, CoordinatorOf, TopicPart
+from .call import Call
+from .connection import Range
+from .offset_commit import Membership, Offsets, commit_check, rows_by_topic
+from .producer import DeliveryError, GiveUp, Producer
+from .rows import checking, raise_worst, topic_rows
 
 
 class CommitInDoubtError(ClientError):
@@ -51,7 +48,7 @@ class TransactionalProducer(Producer):
         self.protocol_version = 1
         self.is_open = False
         """Whether the coordinator may have an open transaction."""
-        self._timeout_ms = timeout_ms
+        self._timeout_ms, self._target = timeout_ms, CoordinatorOf(TRANSACTION, transactional_id)
         self._permission = Permission("Write", "transactional-id", transactional_id)
         self._added: set[TopicPart] = set()
         self._adding: list[TopicPart] = []
@@ -71,7 +68,7 @@ class TransactionalProducer(Producer):
             transactional_id=self.transactional_id, transaction_timeout_ms=self._timeout_ms
         )
         action = f"initialize transactions for {self.transactional_id}"
-        call = self._to_coordinator(INIT_PRODUCER_ID, (0, 4), request, action)
+        call = self._to_coordinator(request, (0, 4), action)
         if not self._find_protocol(give_up) or (response := self.complete(call, give_up)) is None:
             return False
         self._take_id(response.producer_id, response.producer_epoch)
@@ -87,7 +84,7 @@ class TransactionalProducer(Producer):
                 group_id=group, **self._identity()
             )
             needs = Permission("Read", "group", group)
-            call = self._to_coordinator(ADD_OFFSETS_TO_TXN, (0, 3), adding, "commit", needs)
+            call = self._to_coordinator(adding, (0, 3), "commit", needs)
             if not self._complete_within(call, give_up):
                 return False
         kinds = messages.txn_offset_commit
@@ -102,10 +99,8 @@ class TransactionalProducer(Producer):
             **self._identity(),
         )
         versions = (5, 5) if self.protocol_version >= 2 else (3, 4)  # 3 has the member (KIP-447).
-        errors_of = commit_errors(group, self._permission)
-        call = Call(
-            self.brokers, (GROUP, group), TXN_OFFSET_COMMIT, versions, request, errors_of=errors_of
-        )
+        check = commit_check(group, self._permission)
+        call = Call(self.brokers, CoordinatorOf(GROUP, group), request, versions, check)
         return self._complete_within(call, give_up)
 
     def commit(self, give_up: GiveUp) -> bool:
@@ -121,7 +116,7 @@ class TransactionalProducer(Producer):
             return True
         request = messages.end_txn.EndTxnRequest(committed=True, **self._identity())
         versions = (5, 5) if self.protocol_version >= 2 else (0, 4)
-        call, response = self._to_coordinator(END_TXN, versions, request, "commit"), None
+        call, response = self._to_coordinator(request, versions, "commit"), None
         try:
             response = self.complete(call, give_up)
         except ClientError as error:
@@ -150,7 +145,7 @@ class TransactionalProducer(Producer):
         request = messages.api_versions.ApiVersionsRequest(
             client_software_name="flowlog", client_software_version="1"
         )
-        call = self._to_coordinator(API_VERSIONS, (3, 3), request, "ask for the cluster's features")
+        call = self._to_coordinator(request, (3, 3), "ask for the cluster's features")
         try:
             if (response := self.complete(call, give_up)) is None:
                 return False
@@ -181,21 +176,18 @@ class TransactionalProducer(Producer):
 
     def _add_partitions(self) -> Call:
         kinds = messages.add_partitions_to_txn
-        topics: dict[str, list[int]] = {}
-        for topic, partition in self._adding:
-            topics.setdefault(topic, []).append(partition)
         request = kinds.AddPartitionsToTxnRequest(
             v3_and_below_transactional_id=self.transactional_id,
             v3_and_below_producer_id=self._id,
             v3_and_below_producer_epoch=self._epoch,
-            v3_and_below_topics=[
-                kinds.AddPartitionsToTxnTopic(name=name, partitions=numbers)
-                for name, numbers in topics.items()
-            ],
+            v3_and_below_topics=topic_rows(kinds.AddPartitionsToTxnTopic, self._adding),
         )
-        target, errors_of = (TRANSACTION, self.transactional_id), self._adding_errors
         return Call(
-            self.brokers, target, ADD_PARTITIONS_TO_TXN, (0, 3), request, errors_of=errors_of
+            self.brokers,
+            self._target,
+            request,
+            (0, 3),
+            lambda r: raise_worst(self._adding_errors(r)),
         )
 
     def _adding_errors(self, response: Any) -> Iterator[ClientError]:
@@ -207,9 +199,7 @@ class TransactionalProducer(Producer):
                     error = refusal(code, action, needs=needs)
                     if code == ErrorCode.unknown_topic_or_partition:
                         self.brokers.refresh()
-                    # Another partition has the reason why this one was not attempted.
-                    error.retriable |= code == ErrorCode.operation_not_attempted
-                    yield error if error.retriable else DeliveryError(topic.name, error)
+                    yield error if has_remedy(error.code) else DeliveryError(topic.name, error)
 
     def _complete_within(self, call: Call, give_up: GiveUp) -> bool:
         try:
@@ -229,8 +219,7 @@ class TransactionalProducer(Producer):
         }
 
     def _to_coordinator(
-        self, api_key: int, versions: Range, request: Any, action: str, *needs: Permission
+        self, request: Any, versions: Range, action: str, *needs: Permission
     ) -> Call:
-        target = TRANSACTION, self.transactional_id
-        errors_of = top_error(action, self._permission, *needs)
-        return Call(self.brokers, target, api_key, versions, request, errors_of=errors_of)
+        check = checking(action, self._permission, *needs)
+        return Call(self.brokers, self._target, request, versions, check)

@@ -8,7 +8,7 @@ from typing import Any, Literal, TypeVar
 
 from flowlog.client.cluster_admin import Broker, QuorumState
 from flowlog.client.configs import ResourceKind, describe_settings
-from flowlog.client.log_dirs import describe_log_dirs
+from flowlog.client.log_dirs import LogDir, describe_log_dirs
 from flowlog.errors import FlowlogError
 
 from ..context import Context
@@ -97,10 +97,10 @@ def show_broker(context: Context, id: int) -> dict[str, Any]:
                     refusals.append(str(error))
         return None
 
-    folders = ask(lambda broker: describe_log_dirs(context.settings, broker.address, {}))
+    folders = ask(lambda broker: describe_log_dirs(context.cluster.wire, broker.address, {}))
     return {
         **row,
-        "directories": folders and [one._asdict() for one in folders],
+        "directories": None if folders is None else [*map(_directory, folders)],
         "settings": ask(lambda _: describe_settings(context.cluster, ResourceKind.BROKER, str(id))),
         "refusals": refusals,
     }
@@ -131,3 +131,7 @@ def list_replicas(
     shown, page = paged(matching, offset, limit)
     rows = [{**one._asdict(), "is_moving": (one.topic, one.partition) in moves} for one in shown]
     return {"partitions": rows, **page}
+
+
+def _directory(folder: LogDir) -> dict[str, Any]:
+    return {name: value for name, value in folder._asdict().items() if name != "set_aside"}

@@ -89,7 +89,7 @@ def _partition_sizes(context: Context, parts: Collection[Partition]) -> dict[Par
     found: dict[Partition, int] = {}
     with suppress(FlowlogError):
         for broker in context.catalog.recent().brokers if parts else ():
-            for folder in describe_log_dirs(context.settings, broker.address, numbers):
+            for folder in describe_log_dirs(context.cluster.wire, broker.address, numbers):
                 found |= {p: max(size, found.get(p, 0)) for p, size in folder.sizes.items()}
         return found
     return {}

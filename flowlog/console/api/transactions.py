@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import Any, Final
 
 from flowlog.base.clock import SystemClock
@@ -21,12 +20,12 @@ def list_transactions(
 ) -> dict[str, Any]:
     """Open ones come first."""
     folded = search.casefold()
-    with closing(TransactionAdmin(context.catalog)) as admin:
-        listed = admin.list_transactions(Filters())
-        matching = [one for one in listed if folded in one.transactional_id.casefold()]
-        matching.sort(key=lambda one: (one.state != "Ongoing", one.transactional_id))
-        shown, page = paged(matching, offset, limit)
-        rows = [_row(admin, one) for one in shown]
+    admin = TransactionAdmin(context.catalog)
+    listed = admin.list_transactions(Filters())
+    matching = [one for one in listed if folded in one.transactional_id.casefold()]
+    matching.sort(key=lambda one: (one.state != "Ongoing", one.transactional_id))
+    shown, page = paged(matching, offset, limit)
+    rows = [_row(admin, one) for one in shown]
     return {"transactions": rows, "open": sum(one.state == "Ongoing" for one in listed), **page}
 
 
@@ -44,8 +43,8 @@ def _row(admin: TransactionAdmin, listing: Listing) -> dict[str, Any]:
 def find_hanging(context: Context, max_timeout_s: Count = MAX_TIMEOUT_S) -> dict[str, Any]:
     """It asks about every partition, so pages call it only on request."""
     now_ms = SystemClock().now_ms()
-    with closing(TransactionAdmin(context.cluster)) as admin:
-        found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=max_timeout_s * 1000)
+    admin = TransactionAdmin(context.cluster)
+    found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=max_timeout_s * 1000)
     rows = [
         {
             "topic": state.partition[0],
@@ -62,12 +61,12 @@ def find_hanging(context: Context, max_timeout_s: Count = MAX_TIMEOUT_S) -> dict
 
 def abort(context: Context, topic: Name, partition: PartitionNumber, start_offset: Count) -> Change:
     """Only a transaction that hangs."""
-    with closing(TransactionAdmin(context.cluster)) as admin:
-        state = admin.abortable((topic, partition), start_offset)
+    admin = TransactionAdmin(context.cluster)
+    state = admin.abortable((topic, partition), start_offset)
 
     def apply() -> str:
-        with closing(TransactionAdmin(context.cluster)) as admin:
-            admin.abort(state)
+        admin = TransactionAdmin(context.cluster)
+        admin.abort(state)
         return f"Aborted the transaction in {topic}-{partition}."
 
     return Change(

@@ -119,7 +119,9 @@ class Worker:
         )
         self.access = settings.http
         self._logins = LoginWatch(settings, lambda: self._transport.cluster.known_addresses())
-        settings = dataclasses.replace(settings, on_refused_login=self._logins.note_refusal)
+        settings = dataclasses.replace(
+            settings.pinned(), on_refused_login=self._logins.note_refusal
+        )
         self._choice = choose_transport(settings, transport or os.environ.get("FLOWLOG_TRANSPORT"))
         self._transport: KafkaTransport = open_transport(settings, self._choice)
         memory = StateMemory(

@@ -185,7 +185,7 @@ def test_keys_and_tokens_come_from_a_provider(keys, provider: str) -> None:
         for more, message in (
             ({"sasl.oauthbearer.client.secret": "wrong"}, "HTTP status 401"),
             ({"oauth_cb": lambda _: (keys.token(aud="other"), time.time() + 60)}, "invalid OAUTH"),
-            ({"oauth_cb": lambda _: 1 / 0}, "oauth_cb failed: ZeroDivisionError"),
+            ({"oauth_cb": lambda _: 1 / 0}, "oauth_cb raised ZeroDivisionError"),
         ):
             with pytest.raises(ClientError, match=message) as refused:
                 users(broker.bootstrap, **more)

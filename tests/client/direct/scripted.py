@@ -14,7 +14,14 @@ from flowlog.wire import codec, messages
 from flowlog.wire.schema import is_flexible
 
 PRODUCE, FETCH, LIST_OFFSETS, METADATA, FIND_COORDINATOR, API_VERSIONS = 0, 1, 2, 3, 10, 18
-SERVED = {PRODUCE: 9, FETCH: 13, LIST_OFFSETS: 7, METADATA: 12, FIND_COORDINATOR: 3}
+SERVED = {
+    PRODUCE: 9,
+    FETCH: 13,
+    LIST_OFFSETS: 7,
+    METADATA: 12,
+    FIND_COORDINATOR: 3,
+    API_VERSIONS: 0,
+}
 SILENCE, HANG_UP = object(), object()
 DEADLINE_S = 60
 
@@ -25,6 +32,7 @@ class ScriptedBroker:
     def __init__(self) -> None:
         self.handlers = {API_VERSIONS: self._versions, METADATA: self._metadata}
         self.nodes, self.topics = {1: self}, []
+        self.cluster_id, self.controller_id = None, -1
         self.served = dict(SERVED)
         self.client_ids = set()
         self.piece_bytes = 2**30
@@ -50,7 +58,12 @@ class ScriptedBroker:
             messages.metadata.MetadataResponseBroker(node_id=node, host="127.0.0.1", port=one.port)
             for node, one in self.nodes.items()
         ]
-        return messages.metadata.MetadataResponse(brokers=brokers, topics=self.topics)
+        return messages.metadata.MetadataResponse(
+            brokers=brokers,
+            topics=self.topics,
+            cluster_id=self.cluster_id,
+            controller_id=self.controller_id,
+        )
 
     def _serve(self, client, *_):
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -67,7 +80,9 @@ class ScriptedBroker:
                 if response is SILENCE or response is HANG_UP:
                     return
                 if not isinstance(response, bytes):
-                    body = tags + codec.write_response(api_key, version, response)
+                    body = (b"" if api_key == API_VERSIONS else tags) + codec.write_response(
+                        api_key, version, response
+                    )
                     response = struct.pack(">ii", 4 + len(body), number) + body
                 for start in range(0, len(response), self.piece_bytes):
                     client.sendall(response[start : start + self.piece_bytes])

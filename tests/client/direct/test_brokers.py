@@ -12,11 +12,12 @@ from uuid import uuid4
 import pytest
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.direct.brokers import GROUP, TRANSACTION
+from flowlog.client.direct.brokers import GROUP, TRANSACTION, CoordinatorOf
 from flowlog.client.direct.metadata import DOUBT_S, Leader, Metadata
 from flowlog.client.direct.settings import unsupported
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import ClientSettings
+from flowlog.client.wire_client import WireClient
 from flowlog.wire import messages
 from tests.client.direct.scripted import (
     API_VERSIONS,
@@ -31,6 +32,7 @@ from tests.client.direct.scripted import (
 )
 
 ID = uuid4()
+Fetched = messages.fetch.FetchResponse
 Found = messages.find_coordinator.FindCoordinatorResponse
 
 
@@ -154,25 +156,28 @@ def test_without_a_broker_the_reason_is_raised_when_the_time_is_over(server, con
     server.handlers[API_VERSIONS] = lambda _: HANG_UP
     brokers = connect(server.settings())
     brokers.refresh()
-    assert pump_until(brokers, lambda: brokers.metadata_error).code == "CANNOT_CONNECT"
+    [failure] = pump_until(brokers, lambda: brokers.failures).values()
+    assert failure.code == "CANNOT_CONNECT"
     with pytest.raises(ClientError, match=str(server.port)):
         brokers.wait_for_topics(["t"], 0.05)
 
 
-def test_a_coordinator_is_asked_for_until_there_is_one_and_a_denial_is_raised(server, connect):
+def test_a_coordinator_is_asked_for_until_there_is_one_and_a_denial_is_raised(new_server):
+    server, other = new_server(), new_server()
     responses = [
         Found(error_code=ErrorCode.coordinator_not_available),
         Found(node_id=5, host="127.0.0.1", port=server.port),
-        Found(node_id=6, host="127.0.0.1", port=server.port),
+        Found(node_id=6, host="127.0.0.1", port=other.port),
         Found(error_code=ErrorCode.transactional_id_authorization_failed),
     ]
     server.handlers[FIND_COORDINATOR] = lambda _: responses.pop(0)
-    brokers = connect(server.settings())
-    assert brokers.wait_for_coordinator(GROUP, "g", 60) == brokers.coordinator(GROUP, "g") == 5
-    brokers.forget_coordinator(GROUP, "g")
-    assert brokers.wait_for_coordinator(GROUP, "g", 60) == 6
+    server.handlers[FETCH] = lambda _: Fetched(error_code=ErrorCode.not_coordinator)
+    other.handlers[FETCH] = lambda _: Fetched(session_id=6)
+    wire, asked = WireClient(server.settings()), (messages.fetch.FetchRequest(), (7, 12), "fetch")
+    for _ in range(2):  # The second time, it is known.
+        assert wire.ask(CoordinatorOf(GROUP, "g"), *asked).session_id == 6
     with pytest.raises(ClientError, match="Describe on transactional id 'x'"):
-        brokers.wait_for_coordinator(TRANSACTION, "x", 60)
+        wire.ask(CoordinatorOf(TRANSACTION, "x"), *asked)
 
 
 def test_an_older_leader_is_believed_only_if_it_stays_or_the_topic_is_new():

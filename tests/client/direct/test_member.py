@@ -8,11 +8,13 @@ from uuid import uuid4
 import pytest
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.direct.groups.consumer import HEARTBEAT, ConsumerMember
+from flowlog.client.direct.groups.consumer import ConsumerMember
 from flowlog.client.direct.groups.member import Assign, Lost
 from flowlog.wire import messages
 from tests.client.direct.scripted import DEADLINE_S, FIND_COORDINATOR, topic_row
 from tests.e2e.waiting import wait_until
+
+HEARTBEAT = 68
 
 
 @pytest.mark.parametrize(

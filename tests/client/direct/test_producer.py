@@ -12,12 +12,14 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.direct import producer as module
-from flowlog.client.direct.producer import INIT_PRODUCER_ID, DeliveryError, Producer
+from flowlog.client.direct.producer import DeliveryError, Producer
 from flowlog.records.batch import HEADER_BYTES, SEQUENCE_MAX, RecordBatchView, add_to_sequence
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
 from flowlog.wire import messages
 from tests.client.direct.scripted import DEADLINE_S, HANG_UP, PRODUCE, SILENCE, topic_row
+
+INIT_PRODUCER_ID = 22
 
 
 class Leaders:
@@ -170,7 +172,7 @@ def test_sequence_numbers_wrap_around(cluster, open_producer):
 @pytest.mark.parametrize(
     ("fault", "code"),
     [
-        (ErrorCode.message_too_large, "MESSAGE_TOO_LARGE"),
+        (ErrorCode.message_too_large, "RECORD_TOO_LARGE"),
         (ErrorCode.corrupt_message, "CORRUPT_MESSAGE"),
         (ErrorCode.topic_authorization_failed, "NOT_ALLOWED"),
         (ErrorCode.not_enough_replicas, "TIMED_OUT"),

@@ -11,15 +11,11 @@ from kio.schema.errors import ErrorCode
 from flowlog.assignors import range as by_range
 from flowlog.assignors.spec import GroupSpec, MemberSpec, TopicSpec
 from flowlog.client.direct.brokers import TopicPart
+from flowlog.client.direct.rows import grouped
 from flowlog.wire import codec, messages
 
-from .coordinator import by_topic
 from .member import Assign, Identity, Member, Revoke
 
-JOIN_GROUP: Final = 11
-HEARTBEAT: Final = 12
-LEAVE_GROUP: Final = 13
-SYNC_GROUP: Final = 14
 ASSIGNOR: Final = "range"
 _SUBSCRIPTION: Final = "consumer_protocol_subscription"
 _ASSIGNMENT: Final = "consumer_protocol_assignment"
@@ -66,11 +62,8 @@ class ClassicMember(Member):
         request = messages.heartbeat.HeartbeatRequest(
             group_id=self._group, generation_id=generation, member_id=member_id
         )
-        response = self._request(HEARTBEAT, (1, 4), request)
-        if response.error_code == ErrorCode.rebalance_in_progress:
+        if self._request(request, (1, 4)).error_code:
             self._must_join = True
-        else:
-            self._check(response)
 
     def _join(self) -> None:
         if self._wants_new_id:
@@ -78,13 +71,11 @@ class ClassicMember(Member):
             self._leave()
             self._start_over()
         self._counts = {}
-        joined = self._request(JOIN_GROUP, (2, 9), self._joining(), wait_s=self._poll_interval_s)
+        joined = self._request(self._joining(), (2, 9), wait_s=self._poll_interval_s)
         if joined.error_code == ErrorCode.member_id_required:
             self.identity = self.identity._replace(member_id=joined.member_id)
+        if joined.error_code:
             return
-        if joined.error_code == ErrorCode.rebalance_in_progress:
-            return
-        self._check(joined)
         self.identity = Identity(self._group, joined.member_id, joined.generation_id)
         request = messages.sync_group.SyncGroupRequest(
             group_id=self._group,
@@ -92,14 +83,10 @@ class ClassicMember(Member):
             member_id=joined.member_id,
             assignments=self._assign(joined.members) if joined.leader == joined.member_id else (),
         )
-        synced = self._request(SYNC_GROUP, (1, 4), request, wait_s=self._poll_interval_s)
-        if synced.error_code == ErrorCode.rebalance_in_progress:
+        synced = self._request(request, (1, 4), wait_s=self._poll_interval_s)
+        if synced.error_code:
             return
-        self._check(synced)
-        rows = (
-            _decode(_ASSIGNMENT, synced.assignment).assigned_partitions if synced.assignment else ()
-        )
-        self._owned = sorted((row.topic, number) for row in rows for number in row.partitions)
+        self._owned = assigned_parts(synced.assignment)
         self._must_join = False
         self._post(Assign(self._owned, self.identity))
 
@@ -127,7 +114,7 @@ class ClassicMember(Member):
             request = messages.leave_group.LeaveGroupRequest(
                 group_id=self._group, member_id=member_id
             )
-            self._last_request(LEAVE_GROUP, (1, 2), request)
+            self._last_request(request, (1, 2))
 
     # The leader
 
@@ -140,7 +127,9 @@ class ClassicMember(Member):
         api = messages.consumer_protocol_assignment
         assignments = []
         for member_id, parts in assign_ranges(wanted, instances, self._counts).items():
-            rows = [api.TopicPartition(topic=t, partitions=n) for t, n in by_topic(parts).items()]
+            rows = [
+                api.TopicPartition(topic=t, partitions=n) for t, n in grouped(sorted(parts)).items()
+            ]
             data = _encode(_ASSIGNMENT, api.ConsumerProtocolAssignment(assigned_partitions=rows))
             assignments.append(
                 messages.sync_group.SyncGroupRequestAssignment(member_id=member_id, assignment=data)
@@ -173,6 +162,11 @@ def assign_ranges(
         member_id: [(group.topics[topic_id].name, number) for topic_id, number in parts]
         for member_id, parts in by_range.assign(group).items()
     }
+
+
+def assigned_parts(assignment: bytes) -> list[TopicPart]:
+    rows = _decode(_ASSIGNMENT, assignment).assigned_partitions if assignment else ()
+    return sorted((row.topic, number) for row in rows for number in row.partitions)
 
 
 def _encode(name: str, message: Any) -> bytes:

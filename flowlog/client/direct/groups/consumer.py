@@ -7,12 +7,11 @@ from typing import Any, Final
 from uuid import UUID, uuid4
 
 from flowlog.client.direct.brokers import RETRY_S, TopicPart
+from flowlog.client.direct.rows import grouped
 from flowlog.wire import messages
 
-from .coordinator import by_topic
 from .member import Assign, Identity, Member, Revoke
 
-HEARTBEAT: Final = 68
 VERSIONS: Final = (1, 1)
 JOINING: Final = 0
 LEAVING: Final = -1
@@ -40,8 +39,7 @@ class ConsumerMember(Member):
     def _take_part(self) -> None:
         if self._is_settled:
             self._owned = self._posted
-        response = self._request(HEARTBEAT, VERSIONS, self._heartbeat(self.identity.epoch))
-        self._check(response)
+        response = self._request(self._heartbeat(self.identity.epoch), VERSIONS)
         self.identity = self.identity._replace(epoch=response.member_epoch)
         if response.assignment is not None:
             rows = response.assignment.topic_partitions
@@ -71,7 +69,7 @@ class ConsumerMember(Member):
         return True
 
     def _leave(self) -> None:
-        self._last_request(HEARTBEAT, VERSIONS, self._heartbeat(LEAVING))
+        self._last_request(self._heartbeat(LEAVING), VERSIONS)
 
     def _heartbeat(self, epoch: int) -> Any:
         api = messages.consumer_group_heartbeat
@@ -84,7 +82,7 @@ class ConsumerMember(Member):
             server_assignor=self._assignor,
             topic_partitions=[
                 api.request.TopicPartitions(topic_id=topic_id, partitions=numbers)
-                for topic_id, numbers in by_topic(self._owned | self._posted).items()
+                for topic_id, numbers in grouped(sorted(self._owned | self._posted)).items()
             ],
         )
 

@@ -17,13 +17,21 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from kio.schema.errors import ErrorCode
+
 from flowlog.base.logs import RARELY
 from flowlog.client.direct.brokers import RETRY_S, Brokers, TopicPart
 from flowlog.client.direct.connection import Range
-from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
+from flowlog.client.direct.rows import checking
+from flowlog.client.errors import (
+    GROUP_NOT_FOUND,
+    NOT_ALLOWED,
+    WRONG_CLUSTER,
+    ClientError,
+    is_transient,
+)
 from flowlog.client.permissions import Permission
 from flowlog.client.settings import ClientSettings
-from flowlog.client.wire_client import check
 
 from .coordinator import Coordinator
 
@@ -36,6 +44,7 @@ REFUSAL_PAUSE_S: Final = 1.0
 _EVICTED: Final = ("UNKNOWN_MEMBER_ID", "ILLEGAL_GENERATION", "FENCED_MEMBER_EPOCH")
 _FINAL: Final = (
     NOT_ALLOWED,
+    WRONG_CLUSTER,
     "GROUP_MAX_SIZE_REACHED",
     "INVALID_GROUP_ID",
     "INVALID_REQUEST",
@@ -119,6 +128,12 @@ class Member:
         self._poll_interval_s = poll_interval_s
         self._on_change = on_change
         self._coordinator = Coordinator(self.brokers, group, self._pump)
+        self._check = checking(
+            f"take part in group {group!r}",
+            Permission("Read", "group", group),
+            *(Permission("Describe", "topic", name) for name in self._topics),
+            tolerated=(ErrorCode.rebalance_in_progress, ErrorCode.member_id_required),
+        )
         self._thread = threading.Thread(target=self._run, name="flowlog-group", daemon=True)
         self._lock = threading.Lock()
         self._changes: deque[Change] = deque()
@@ -217,27 +232,24 @@ class Member:
         self._has_assignment = not isinstance(change, Lost)
         self._on_change()
 
-    def _request(self, api_key: int, versions: Range, request: Any, *, wait_s: float = 0.0) -> Any:
-        """`wait_s`: how long the coordinator may hold the request. Raises `ClientError`."""
+    def _request(self, request: Any, versions: Range, *, wait_s: float = 0.0) -> Any:
+        """`wait_s`: how long the coordinator may hold the request.
+
+        Raises `ClientError`, except for the codes that tell a member to join again.
+        """
         timeout_s = self.brokers.timeout_s + wait_s
         stall = self._stall
-        response = self._coordinator.call(api_key, versions, request, timeout_s=timeout_s)
+        response = self._coordinator.call(request, versions, self._check, timeout_s=timeout_s)
         if not response.error_code and self._stall is stall:
             self._stall = None
         return response
 
-    def _check(self, response: Any) -> None:
-        needs = [Permission("Read", "group", self._group)]
-        needs += [Permission("Describe", "topic", name) for name in self._topics]
-        message = getattr(response, "error_message", None)
-        check(response.error_code, f"take part in group {self._group!r}", message, needs=needs)
-
-    def _last_request(self, api_key: int, versions: Range, request: Any) -> None:
+    def _last_request(self, request: Any, versions: Range) -> None:
         """Without a response, the member's session times out."""
         self._is_leaving = True
         try:
             with suppress(ClientError):
-                self._coordinator.call(api_key, versions, request, timeout_s=LEAVE_S)
+                self._coordinator.call(request, versions, None, timeout_s=LEAVE_S)
         finally:
             self._is_leaving = False
 
@@ -277,7 +289,7 @@ class Member:
             if error.code in _FINAL:
                 raise
             # Since it dropped the member, the group may have been deleted or changed its protocol.
-            is_gone = error.code == "GROUP_ID_NOT_FOUND" and self.identity.epoch > 0
+            is_gone = error.code == GROUP_NOT_FOUND and self.identity.epoch > 0
             if is_gone or error.code in _EVICTED:
                 log.info("%s", error)
                 self._lose(Lost(self._stall) if self._has_assignment else None)

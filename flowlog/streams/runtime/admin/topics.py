@@ -11,7 +11,7 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
-from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
+from flowlog.client.errors import TOPIC_NOT_FOUND, WRONG_CLUSTER, ClientError
 from flowlog.client.topics import id_of, ids_differ, request_descriptions, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.refusals import replaced
@@ -286,8 +286,10 @@ class TopicWatch:
             if error is None:
                 self._check_id(name, id_of(future.result()))
                 counts[name] = len(future.result().partitions)
-            elif error.args[0].name() == "UNKNOWN_TOPIC_OR_PART":
+            elif (code := getattr(error, "code", "")) == TOPIC_NOT_FOUND:
                 missing = name
+            elif code == WRONG_CLUSTER:
+                raise error
         self._take_counts(counts)
         if missing and missing == self._missing:
             raise StateError(

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import TOPIC_NOT_FOUND, client_error, is_transient
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import request_deletion
 from flowlog.streams.runtime.tasks.task import Task
@@ -51,10 +51,9 @@ class Trimmer:
                 future.add_done_callback(partial(self._note_result, part.topic))
 
     def _note_result(self, topic: str, future: Future[Any]) -> None:
-        failure = future.exception()
-        if failure is None or topic in self._refused:
+        error = future.exception()
+        if not isinstance(error, ClientError) or topic in self._refused:
             return
-        error = client_error(failure.args[0], f"delete the processed records of {topic}")
         if not is_transient(error) and error.code != TOPIC_NOT_FOUND:
             self._refused.add(topic)
             log.warning(

@@ -127,8 +127,8 @@ class DirectInput(ClusterInput):
             return []
         found = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
         return [
-            Committed(*part, *(found[part] if found[part][0] >= 0 else (OFFSET_UNKNOWN, None)))
-            for part in parts
+            Committed(*one[:4]) if one.offset >= 0 else Committed(*one[:2], OFFSET_UNKNOWN, None)
+            for one in found
         ]
 
     def member_id(self) -> str:

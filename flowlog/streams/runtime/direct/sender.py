@@ -19,12 +19,20 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.brokers import Brokers
-from flowlog.client.direct.call import UNSUPPORTED, refusal
-from flowlog.client.direct.offset_commit import Membership, Offsets, commit_offsets
-from flowlog.client.direct.producer import DeliveryError, Producer
+from flowlog.client.direct.offset_commit import Membership, OffsetEntry, Offsets, commit_offsets
+from flowlog.client.direct.producer import DeliveryError, Producer, missing_partition
 from flowlog.client.direct.transaction import CommitInDoubtError, TransactionalProducer
-from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError
+from flowlog.client.errors import (
+    GROUP_NOT_FOUND,
+    NOT_ALLOWED,
+    TIMED_OUT,
+    UNSUPPORTED,
+    WRONG_CLUSTER,
+    ClientError,
+    refusal,
+)
 from flowlog.client.settings import ClientSettings
+from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.kafka import sender as shared
 from flowlog.streams.runtime.kafka.commit_throttle import CommitThrottle
 from flowlog.streams.runtime.kafka.topic_limits import KnownLimits
@@ -51,13 +59,9 @@ _TICKS_S: Final = (0.005, 0.05)
 """The least and the most time between two looks of the thread."""
 _RETRY_PAUSE_S: Final = 0.1
 _STALE: Final = {"ILLEGAL_GENERATION", "STALE_MEMBER_EPOCH", "FENCED_MEMBER_EPOCH"}
-_LOST: Final = shared.LOST | _STALE | {"GROUP_ID_NOT_FOUND"}
-_TRANSIENT: Final = shared.TRANSIENT | {
-    TIMED_OUT,
-    "TRANSACTION_ABORTABLE",
-    "TRANSACTION_COORDINATOR_FENCED",
-    "UNKNOWN_TOPIC_OR_PARTITION",
-}
+_LOST: Final = shared.LOST | _STALE | {GROUP_NOT_FOUND}
+_FOR_THE_WORKER: Final = (UNSUPPORTED, WRONG_CLUSTER)
+"""After these errors the worker changes its transport, or stops."""
 
 
 def open_sender(
@@ -168,8 +172,7 @@ class DirectSender:
             count = producer.partition_count(topic)
             if 0 < count <= partition:
                 if brokers.metadata_count >= fresh_count:
-                    action = f"write to {topic}-{partition}"
-                    raise refusal(ErrorCode.unknown_topic_or_partition, action)
+                    raise missing_partition(topic, partition)
                 brokers.refresh()
             return count > max(partition, 0)
 
@@ -249,7 +252,7 @@ class DirectSender:
                 raised.append(error)
                 return True
 
-        rows = [(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
+        rows = [OffsetEntry(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
         with self._lock:
             try:
                 self._begin()
@@ -305,7 +308,7 @@ class DirectSender:
         """Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better."""
         if error.code == "OFFSET_METADATA_TOO_LARGE":
             raise MetadataTooLargeError(str(error)) from None
-        if error.code in (NOT_ALLOWED, UNSUPPORTED) or isinstance(error, CommitInDoubtError):
+        if error.code in (NOT_ALLOWED, *_FOR_THE_WORKER) or isinstance(error, CommitInDoubtError):
             self._failure = error
             raise error
         if error.code == "POLICY_VIOLATION":
@@ -365,8 +368,10 @@ class DirectSender:
     def _fail(self, error: ClientError) -> NoReturn:
         """Raise the runtime's error for the producer's."""
         self._producer.fail(error)
+        if error.code in _FOR_THE_WORKER:
+            self._failure = error
         if self._failure is None:
-            is_redone = self._is_limit(error) or error.code in _TRANSIENT
+            is_redone = self._is_limit(error) or shared.is_redone(error.code)
             self._failure = (
                 CommitRefusedError(str(error))
                 if is_redone
@@ -447,7 +452,7 @@ class DirectTransactionalSender(DirectSender):
     def _abort(self, wait_s: float) -> None:
         self._expiring_s = inf
         if self._producer.is_open:
-            with suppress(CommitRefusedError, SendError):  # The next transaction tries again.
+            with suppress(FlowlogError):  # The next transaction tries again.
                 _initialize(self._producer, _until(wait_s))
 
 
@@ -474,7 +479,9 @@ def _initialize(producer: TransactionalProducer, give_up: GiveUp) -> None:
         if producer.initialize(give_up):
             return
     except ClientError as error:
-        if error.code in _TRANSIENT:
+        if error.code in _FOR_THE_WORKER:
+            raise
+        if shared.is_redone(error.code):
             raise CommitRefusedError(str(error)) from None
         raise SendError(str(error), is_denial=error.code == NOT_ALLOWED) from None
     reason = producer.brokers.last_error or "its coordinator is not ready"

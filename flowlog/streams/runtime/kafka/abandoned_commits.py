@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import re
-from contextlib import closing
 from typing import Final
 
 from flowlog.client.cluster import Cluster
@@ -30,12 +29,12 @@ def end_abandoned_commits(cluster: Cluster, app: str) -> None:
     from flowlog.client.transactions import Filters, TransactionAdmin
 
     try:
-        with closing(TransactionAdmin(cluster)) as admin:
-            old = admin.list_online(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
-            for name in [one.transactional_id for one in old]:
-                if re.fullmatch(re.escape(app) + PRODUCER_SUFFIX, name) and any(
-                    topic == _OFFSETS_TOPIC for topic, _ in admin.describe(name).partitions
-                ):
-                    end_transaction_of(cluster.settings, name)
+        admin = TransactionAdmin(cluster)
+        old = admin.list_online(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
+        for name in [one.transactional_id for one in old]:
+            if re.fullmatch(re.escape(app) + PRODUCER_SUFFIX, name) and any(
+                topic == _OFFSETS_TOPIC for topic, _ in admin.describe(name).partitions
+            ):
+                end_transaction_of(cluster.settings, name)
     except (ClientError, ConfigError, CommitRefusedError) as error:
         log.info("%s: cannot look for abandoned commits: %s", app, error)

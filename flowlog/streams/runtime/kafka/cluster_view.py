@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from flowlog.client import offsets
 from flowlog.client.cluster import Cluster
-from flowlog.client.committed import OffsetReader
+from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.runtime.ports import Committed, PartitionReader, TopicPart
@@ -20,7 +20,6 @@ class KafkaView:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._readers: dict[str, OffsetReader] = {}
 
     def topic_names(self) -> Collection[str]:
         return self._cluster.topic_names()
@@ -38,11 +37,7 @@ class KafkaView:
         return offsets.last_stable_offsets(self._cluster, parts)
 
     def commits(self, group: str, parts: Collection[TopicPart]) -> list[Committed]:
-        if not parts:
-            return []
-        if group not in self._readers:
-            self._readers[group] = OffsetReader(self._cluster, group)
-        found = self._readers[group].entries(parts)
+        found = committed_entries(self._cluster, group, parts)
         return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
 
     def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
@@ -52,5 +47,4 @@ class KafkaView:
         return KafkaPartitionReader(self._cluster.settings, is_strict=is_strict)
 
     def close(self) -> None:
-        while self._readers:
-            self._readers.popitem()[1].close()
+        """The cluster may be shared, and closes when it is dropped."""

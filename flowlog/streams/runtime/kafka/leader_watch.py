@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
-from flowlog.client.offsets import NO_RESPONSE
+from flowlog.client.fallback.requests import NO_RESPONSE
 from flowlog.streams.runtime.ports import TopicPart
 
 log: Final = logging.getLogger("flowlog.streams.group")

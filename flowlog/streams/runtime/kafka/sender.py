@@ -23,10 +23,12 @@ from flowlog.client.errors import (
     CANNOT_CONNECT,
     NOT_ALLOWED,
     TIMED_OUT,
+    TOPIC_NOT_FOUND,
     ClientError,
     client_error,
     code_of,
 )
+from flowlog.client.remedies import has_remedy
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.runtime.ports import (
@@ -86,26 +88,18 @@ LOST: Final = {
     "_FENCED",
     "_ASSIGNMENT_LOST",
 }
-TRANSIENT: Final = {
-    "_MSG_TIMED_OUT",
-    "_TIMED_OUT",
-    "_TIMED_OUT_QUEUE",
-    "_TRANSPORT",
-    "_ALL_BROKERS_DOWN",
-    "_STATE",
-    "_FATAL",
-    "_FENCED",
-    "_UNKNOWN_PARTITION",  # A partitioner chose a partition that is newer than the producer.
-    "INVALID_PRODUCER_EPOCH",
-    "PRODUCER_FENCED",
-    "INVALID_PRODUCER_ID_MAPPING",
-    "INVALID_TXN_STATE",
-    "UNKNOWN_PRODUCER_ID",
-    "OUT_OF_ORDER_SEQUENCE_NUMBER",
-    "KAFKA_STORAGE_ERROR",
-    "REQUEST_TIMED_OUT",
+_NEW_PRODUCER_HELPS: Final = {
+    *("STATE", "FATAL", "FENCED"),  # librdkafka's own
+    "PARTITION_NOT_FOUND",  # A partitioner chose a partition that is newer than the producer.
+    *("INVALID_PRODUCER_EPOCH", "PRODUCER_FENCED", "INVALID_PRODUCER_ID_MAPPING"),
+    *("INVALID_TXN_STATE", "TRANSACTION_ABORTABLE", "TRANSACTION_COORDINATOR_FENCED"),
+    *("UNKNOWN_PRODUCER_ID", "OUT_OF_ORDER_SEQUENCE_NUMBER"),
 }
-"""Transient errors that end a transaction or a producer; the work is retried."""
+
+
+def is_redone(code: str) -> bool:
+    """Whether the work is worth doing again after this error has ended a transaction or a producer."""
+    return code in _NEW_PRODUCER_HELPS or (has_remedy(code) and code != TOPIC_NOT_FOUND)
 
 
 class KafkaSender:
@@ -355,7 +349,7 @@ class KafkaSender:
         if name == "TOPIC_AUTHORIZATION_FAILED":
             text = f"record for {topic} refused: {error.args[0].str()}"
             raise SendError(text, is_denial=True) from None
-        if name in TRANSIENT:
+        if name and is_redone(code_of(error.args[0])):
             self._serve(self._producer.poll, 0)
             self._raise_error()
             self._is_broken = self._is_broken or name in ("_FATAL", "_FENCED", "_UNKNOWN_PARTITION")
@@ -376,7 +370,7 @@ class KafkaSender:
         text = f"record for {topic}-{partition} refused: {error.str()}"
         if self._limits.note_refusal(topic, error.name()):
             raise CommitRefusedError(text)  # on retry, the row is checked before it is sent
-        if error.name() in TRANSIENT or error.retriable():
+        if is_redone(code_of(error)) or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
         raise SendError(text, is_denial=code_of(error) == NOT_ALLOWED)

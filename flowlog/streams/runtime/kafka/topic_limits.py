@@ -22,7 +22,7 @@ _HEADER_BYTES: Final = 6
 _SLACK_MAX: Final = 5_000
 _TIMES: Final = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 NO_LIMIT: Final = 2**63 - 1
-_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "MESSAGE_TOO_LARGE", "INVALID_TIMESTAMP"}
+_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "RECORD_TOO_LARGE", "INVALID_TIMESTAMP"}
 _INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
 """What is reported instead if a batch has several invalid timestamps, and for a missing key."""
 

@@ -13,6 +13,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition
 from flowlog.client.records import ReceivedRecord
+from flowlog.client.topics import request_descriptions
 from flowlog.errors import FlowlogError
 from flowlog.streams.formats import NewerFormatError
 from flowlog.streams.runtime.versions.log import Versions
@@ -93,8 +94,6 @@ class VersionLog:
 
     def _maybe_open(self) -> None:
         """Start reading once the topic exists; most apps never have it."""
-        from confluent_kafka import TopicCollection
-
         if self._pending is not None:
             if not self._pending.done():
                 return
@@ -104,6 +103,4 @@ class VersionLog:
                 self._reader.assign({Partition(self.topic, 0): 0})
         elif time.monotonic() >= self._next_poll_s:
             self._next_poll_s = time.monotonic() + _POLL_INTERVAL_S
-            self._pending = self._cluster.admin.describe_topics(
-                TopicCollection([self.topic]), request_timeout=self._cluster.timeout_s
-            )[self.topic]
+            self._pending = request_descriptions(self._cluster, [self.topic])[self.topic]

@@ -17,15 +17,8 @@ from confluent_kafka.admin import NewPartitions
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.direct.offset_commit import OFFSET_COMMIT
-from flowlog.client.direct.producer import INIT_PRODUCER_ID, PRODUCE
-from flowlog.client.direct.transaction import (
-    ADD_OFFSETS_TO_TXN,
-    ADD_PARTITIONS_TO_TXN,
-    END_TXN,
-    TXN_OFFSET_COMMIT,
-    CommitInDoubtError,
-)
+from flowlog.client.direct.producer import PRODUCE
+from flowlog.client.direct.transaction import CommitInDoubtError
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import end_offsets, last_stable_offsets, partitions_of
 from flowlog.client.settings import ClientSettings
@@ -43,7 +36,7 @@ from flowlog.streams.runtime.ports import (
     SendError,
 )
 from flowlog.wire import messages
-from tests.e2e.broker_proxy import API_VERSIONS, FIND_COORDINATOR, BrokerProxy
+from tests.e2e.broker_proxy import API_VERSIONS, BrokerProxy
 from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
 from tests.own_broker import flowlog_broker as flowlog_broker
@@ -51,6 +44,8 @@ from tests.own_broker import flowlog_broker as flowlog_broker
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
 
 HEARTBEAT = 68
+OFFSET_COMMIT, INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN = 8, 22, 24
+ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT = 25, 26, 28
 PATIENCE_S = 120
 BROKERS = [
     pytest.param("flowlog_broker", marks=pytest.mark.thorough),
@@ -80,7 +75,7 @@ class Site:
     def _join(self, wire):
         [address], member_id = self.cluster.settings.addresses(), uuid4().hex
         finding = messages.find_coordinator.FindCoordinatorRequest(key=self.name)
-        wire.call(address, FIND_COORDINATOR, (1, 3), finding)
+        wire.call(address, finding, (1, 3))
         request = messages.consumer_group_heartbeat.ConsumerGroupHeartbeatRequest(
             group_id=self.name,
             member_id=member_id,
@@ -88,7 +83,7 @@ class Site:
             subscribed_topic_names=[self.name],
             topic_partitions=[],
         )
-        response = wire.call(address, HEARTBEAT, (1, 1), request)
+        response = wire.call(address, request, (1, 1))
         self.membership = self.newest = self.name, member_id, response.member_epoch, None
         return not response.error_code
 

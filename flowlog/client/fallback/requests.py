@@ -1,0 +1,260 @@
+"""`Translator`: answers a protocol request by a call of confluent-kafka's AdminClient.
+
+A response has only the fields that our callers read, and is None if they read none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future, wait
+from functools import partial
+from importlib import import_module
+from types import SimpleNamespace as Row
+from typing import Any, Final
+from uuid import UUID
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.base.background import in_background
+from flowlog.client.direct.rows import api_key_of, topic_rows
+from flowlog.client.errors import NOT_ALLOWED, ClientError, client_error, code_of
+from flowlog.wire.schema import api_name
+
+NO_RESPONSE: Final = -1001
+"""The offset that librdkafka returns, without an error, if a request times out or its connection fails."""
+_NEVER_S: Final = 3600
+"""librdkafka aborts the process if a coordinator comes back after it has timed out a request for it
+(confluentinc/librdkafka#4605). So the wait for the future keeps the time limit instead."""
+
+
+class Translator:
+    """Each private method is named after the API that it stands in for. They raise `ClientError`."""
+
+    def __init__(
+        self,
+        admin: Any,
+        consumer_of: Callable[[str], Any],
+        result: Callable[..., Any],
+        timeout_s: float,
+    ) -> None:
+        """`result`: waits for a future; it takes the margin beyond the time limit too."""
+        self.admin, self.consumer_of, self.result = admin, consumer_of, result
+        self.limit = {"request_timeout": timeout_s}
+        self.limits = {"operation_timeout": timeout_s, **self.limit}
+        self.kafka: Any = import_module("confluent_kafka")
+
+    @classmethod
+    def knows(cls, request: Any) -> bool:
+        return hasattr(cls, _method_name(request))
+
+    def answer(self, request: Any) -> Any:
+        return getattr(self, _method_name(request))(request)
+
+    def only(self, futures: Mapping[Any, Future[Any]], *margin_s: float) -> Any:
+        [future] = futures.values()
+        return self.result(future, *margin_s)
+
+    def row(self, future: Future[Any], fields_of: Callable[[Any], Any], **fields: Any) -> Row:
+        """A broker's refusal becomes the row's error code."""
+        try:
+            return Row(**{"error_code": 0, **fields, **fields_of(self.result(future))})
+        except ClientError:
+            if not future.done() or (code := future.exception().args[0].code()) < 0:  # type: ignore[union-attr]
+                raise
+            return Row(error_code=ErrorCode(code), **fields)
+
+    def by_partition(
+        self, futures: Mapping[Any, Future[Any]], fields_of: Callable[[Any], Any]
+    ) -> Row:
+        rows = [
+            (k.topic, self.row(f, fields_of, partition_index=k.partition))
+            for k, f in futures.items()
+        ]
+        return Row(topics=topic_rows(Row, rows))
+
+    def partitions(self, request: Any, *fields: str) -> list[Any]:
+        """A TopicPartition for each row, with these fields as its offset and metadata."""
+        return [
+            self.kafka.TopicPartition(
+                t.name, row.partition_index, *(getattr(row, f) for f in fields)
+            )
+            for t in request.topics
+            for row in t.partitions
+        ]
+
+    # Topics
+
+    def describe_topics(self, names: Collection[str]) -> Row:
+        def fields(topic: Any) -> dict[str, Any]:
+            high, low = (
+                topic.topic_id.get_most_significant_bits(),
+                topic.topic_id.get_least_significant_bits(),
+            )
+            number = (high % 2**64) << 64 | low % 2**64
+            rows = [
+                _partition(
+                    p.id,
+                    p.leader.id if p.leader else -1,
+                    [n.id for n in p.replicas],
+                    [n.id for n in p.isr],
+                )
+                for p in topic.partitions
+            ]
+            return {
+                "topic_id": UUID(int=number),
+                "is_internal": topic.is_internal,
+                "partitions": rows,
+            }
+
+        futures = self.admin.describe_topics(self.kafka.TopicCollection(list(names)), **self.limit)
+        return Row(topics=[self.row(one, fields, name=name) for name, one in futures.items()])
+
+    def _create_topics(self, request: Any) -> None:
+        [t] = request.topics
+        config = {one.name: one.value for one in t.configs}
+        new = self.kafka.admin.NewTopic(
+            t.name, t.num_partitions, t.replication_factor, config=config
+        )
+        self.only(
+            self.admin.create_topics([new], validate_only=request.validate_only, **self.limits)
+        )
+
+    def _create_partitions(self, request: Any) -> None:
+        new = [self.kafka.admin.NewPartitions(one.name, one.count) for one in request.topics]
+        self.only(
+            self.admin.create_partitions(new, validate_only=request.validate_only, **self.limits)
+        )
+
+    def _delete_topics(self, request: Any) -> None:
+        self.only(self.admin.delete_topics(list(request.topic_names), **self.limits))
+
+    def _delete_records(self, request: Any) -> Row:
+        futures = self.admin.delete_records(self.partitions(request, "offset"), **self.limits)
+        return self.by_partition(futures, lambda found: {"low_watermark": found.low_watermark})
+
+    def _list_offsets(self, request: Any) -> Row:
+        kind, level = (
+            self.kafka.admin.OffsetSpec,
+            self.kafka.IsolationLevel(request.isolation_level),
+        )
+        named = {-1: kind.latest(), -2: kind.earliest()}
+        asked = self.partitions(request, "timestamp")
+        specs = {one: named.get(one.offset) or kind.for_timestamp(one.offset) for one in asked}
+        lost = {"error_code": ErrorCode.request_timed_out}
+        return self.by_partition(
+            self.admin.list_offsets(specs, isolation_level=level, **self.limit),
+            lambda found: lost if found.offset == NO_RESPONSE else {"offset": found.offset},
+        )
+
+    # Settings
+
+    def resources(self, request: Any, changes: list[Any] | None = None) -> list[Any]:
+        [one] = request.resources
+        kind = {2: "topic", 4: "broker", 32: "group"}[one.resource_type]
+        return [
+            self.kafka.admin.ConfigResource(kind, one.resource_name, incremental_configs=changes)
+        ]
+
+    def _describe_configs(self, request: Any) -> Row:
+        found = self.only(self.admin.describe_configs(self.resources(request), **self.limit))
+        rows = [
+            Row(**vars(e), config_source=e.source, read_only=e.is_read_only) for e in found.values()
+        ]
+        return Row(results=[Row(configs=rows)])
+
+    def _incremental_alter_configs(self, request: Any) -> None:
+        entry, operation = self.kafka.admin.ConfigEntry, self.kafka.admin.AlterConfigOpType
+        changes = [
+            entry(one.name, one.value, incremental_operation=operation(one.config_operation))
+            for one in request.resources[0].configs
+        ]
+        options = {"validate_only": request.validate_only, **self.limit}
+        self.only(self.admin.incremental_alter_configs(self.resources(request, changes), **options))
+
+    # Groups
+
+    def _list_groups(self, _request: Any) -> Row:
+        listed = self.result(self.admin.list_consumer_groups(**self.limit))
+        if listed.errors:
+            raise client_error(listed.errors[0], "list the groups of all brokers")
+        return Row(groups=[*map(_group, listed.valid)])
+
+    def _describe_groups(self, request: Any) -> Row:
+        """It also describes groups of the consumer protocol."""
+        futures = self.admin.describe_consumer_groups([*request.groups], request_timeout=_NEVER_S)
+        group = _group(found := self.only(futures, 0))
+        group.protocol_data = found.partition_assignor or ""
+        for one in group.members:
+            own = one.assignment.topic_partitions if one.assignment else []
+            one.assignment = Row(
+                topic_partitions=[Row(topic_name=p.topic, partitions=[p.partition]) for p in own]
+            )
+            one.client_host = one.host
+        return Row(groups=[group])
+
+    def _delete_groups(self, request: Any) -> None:
+        self.only(
+            self.admin.delete_consumer_groups([*request.groups_names], request_timeout=_NEVER_S), 0
+        )
+
+    def _offset_commit(self, request: Any) -> Row:
+        entries = [
+            self.kafka.TopicPartition(
+                t.name, p.partition_index, p.committed_offset, p.committed_metadata[:-1]
+            )
+            for t in request.topics
+            for p in t.partitions
+        ]
+        asked = [self.kafka.ConsumerGroupTopicPartitions(request.group_id, entries)]
+        futures = self.admin.alter_consumer_group_offsets(asked, request_timeout=_NEVER_S)
+        return _offsets(self.only(futures, 0).topic_partitions)
+
+    def _offset_fetch(self, request: Any) -> Row:
+        """By a consumer: the AdminClient crashes on NOT_COORDINATOR (confluentinc/librdkafka#5040)."""
+        consumer, kind = self.consumer_of(request.group_id), self.kafka.TopicPartition
+        wanted = [
+            kind(one.name, number) for one in request.topics for number in one.partition_indexes
+        ]
+        ask = partial(consumer.committed, wanted, timeout=self.limit["request_timeout"])
+        future = in_background(ask, "flowlog-offsets")
+        while wait([future], 0.25).not_done:  # A denied group shows only in a poll.
+            if (event := consumer.poll(0)) is not None and code_of(event.error()) == NOT_ALLOWED:
+                return Row(error_code=ErrorCode(event.error().code()))
+        return _offsets(self.result(future))
+
+
+def metadata_response(found: Any) -> Row:
+    """From confluent-kafka's ClusterMetadata."""
+    brokers = [Row(node_id=one.id, host=one.host, port=one.port) for one in found.brokers.values()]
+    topics = [
+        Row(
+            name=name,
+            partitions=[
+                _partition(p.id, p.leader, p.replicas, p.isrs) for p in one.partitions.values()
+            ],
+        )
+        for name, one in found.topics.items()
+    ]
+    return Row(**vars(found) | {"brokers": brokers, "topics": topics})
+
+
+def _method_name(request: Any) -> str:
+    return f"_{api_name(api_key_of(request))}"
+
+
+def _partition(number: int, leader: int, replicas: list[int], in_sync: list[int]) -> Row:
+    return Row(partition_index=number, leader_id=leader, replica_nodes=replicas, isr_nodes=in_sync)
+
+
+def _group(found: Any) -> Row:
+    state, kind = (one.name.replace("_", " ") if one else "" for one in (found.state, found.type))
+    return Row(**vars(found), protocol_type="", group_state=state, group_type=kind)
+
+
+def _offsets(entries: list[Any]) -> Row:
+    def row(one: Any) -> Row:
+        code = ErrorCode(max(-1, one.error.code()) if one.error else 0)
+        fields = {"committed_offset": one.offset, "committed_leader_epoch": -1, "error_code": code}
+        return Row(partition_index=one.partition, metadata=one.metadata, **fields)
+
+    return Row(topics=topic_rows(Row, ((one.topic, row(one)) for one in entries)))

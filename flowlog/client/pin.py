@@ -1,0 +1,34 @@
+"""`ClusterPin`: keeps several clients on one cluster, wherever an address comes to lead."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from .errors import WRONG_CLUSTER, ClientError
+
+
+class ClusterPin:
+    """What the clients of one worker or connection share. The first broker that responds decides."""
+
+    def __init__(self, cluster_id: str | None = None) -> None:
+        self.cluster_id = cluster_id
+        self.brokers: tuple[Any, ...] = ()
+        """The addresses in the last metadata. A new client can start from them."""
+        self.credentials: Any = None
+        """The dialers' TLS context and login."""
+        self.lock = threading.Lock()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return ClusterPin, (self.cluster_id,)
+
+    def check(self, cluster_id: str | None, address: object) -> None:
+        """Take the id that a broker has named. Raises WRONG_CLUSTER if it is another cluster's."""
+        with self.lock:
+            self.cluster_id = self.cluster_id or cluster_id
+        if cluster_id and cluster_id != self.cluster_id:
+            raise ClientError(
+                f"{address} now leads to cluster {cluster_id}, not to {self.cluster_id}",
+                code=WRONG_CLUSTER,
+                hint="correct the address; to work with the other cluster, start this program again",
+            )
