@@ -15,12 +15,14 @@ from .errors import (
     CANNOT_CONNECT,
     NO_COORDINATOR,
     NOT_ALLOWED,
+    WRONG_CLUSTER,
     ClientError,
     refusal,
     topic_not_found,
 )
 from .fallback.admin import FallbackClient
 from .permissions import Permission, for_user
+from .pin import ClusterPin
 from .settings import Address, ClientSettings
 from .wire_client import without_errors
 
@@ -206,6 +208,22 @@ class Cluster:
         librdkafka times a request out; the margin only guards against a lost response.
         """
         return self.wire.wait(future, action, *needs, margin_s=margin_s)
+
+
+def check_bootstrap(settings: ClientSettings) -> None:
+    """Call it before making a librdkafka client, which takes whatever cluster it finds.
+
+    Raises:
+        ClientError: WRONG_CLUSTER; the bootstrap addresses do not lead to the pinned cluster.
+    """
+    if settings.pin is not None:
+        pin = ClusterPin(settings.pin.cluster_id)
+        pin.credentials = settings.pin.credentials
+        try:
+            Cluster(dataclasses.replace(settings, pin=pin)).quick().connect()
+        except ClientError as error:
+            if error.code == WRONG_CLUSTER:
+                raise
 
 
 def _topic(row: Any) -> Row:

@@ -53,8 +53,13 @@ class Setting:
     is_sensitive: bool
 
 
-def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[Setting, ...]:
-    """The resource's settings, those that differ from the default first, then by name."""
+def describe_settings(
+    cluster: Cluster, kind: ResourceKind, name: str, *, node: int | None = None
+) -> tuple[Setting, ...]:
+    """The resource's settings, those that differ from the default first, then by name.
+
+    `node`: the broker to ask, where brokers of different kinds may know different settings.
+    """
     m = messages.describe_configs.request
     row = m.DescribeConfigsResource(
         resource_type=_TYPES[kind], resource_name=name, configuration_keys=None
@@ -62,7 +67,8 @@ def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[
     request = m.DescribeConfigsRequest(resources=[row])
     action = f"read the settings of {kind.value} {name!r}"
     needed = _permission("DescribeConfigs", kind, name)
-    [found] = cluster.wire.ask(_target(kind, name), request, (1, 4), action, needed).results
+    target = _target(kind, name) if node is None else node
+    [found] = cluster.wire.ask(target, request, (1, 4), action, needed).results
     settings = map(_setting, found.configs)
     return tuple(sorted(settings, key=lambda setting: (setting.is_default, setting.name)))
 

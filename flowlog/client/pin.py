@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import threading
-from typing import Any
+from typing import Any, Final
 
 from .errors import WRONG_CLUSTER, ClientError
+
+OLD_BROKER: Final = "a broker is older than Kafka 2.5"
 
 
 class ClusterPin:
@@ -17,6 +19,10 @@ class ClusterPin:
         """The addresses in the last metadata. A new client can start from them."""
         self.credentials: Any = None
         """The dialers' TLS context and login."""
+        self.obstacle = ""
+        """Why this cluster needs librdkafka, once a client has found that out."""
+        self.reached: dict[Any, str] = {}
+        """For each broker's address, the IP address that has responded last."""
         self.lock = threading.Lock()
 
     def __reduce__(self) -> tuple[Any, ...]:

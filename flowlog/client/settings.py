@@ -47,6 +47,13 @@ _LEADING_NUMBER: Final = re.compile(r"[+-]?[0-9]+")
 _WITH_UNIT: Final = re.compile(r"([0-9.]+)\s*[A-Za-z]+")
 _WITHIN_TRANSACTION: Final = ("socket.timeout.ms", "message.timeout.ms", "delivery.timeout.ms")
 """librdkafka refuses any that is longer than the transaction's timeout."""
+_ALIASES: Final = {
+    "compression.type": "compression.codec",
+    "delivery.timeout.ms": "message.timeout.ms",
+    "linger.ms": "queue.buffering.max.ms",
+    "max.partition.fetch.bytes": "fetch.message.max.bytes",
+    "retries": "message.send.max.retries",
+}
 _PROPERTY_HINT: Final = "-X takes librdkafka's properties, as in -X security.protocol=ssl"
 
 
@@ -155,13 +162,19 @@ class ClientSettings:
         """The addresses to try first; see `parse_bootstrap`."""
         return parse_bootstrap(self.bootstrap)
 
+    def text(self, name: str, default: object = "") -> str:
+        """One of the user's properties. As in librdkafka, the last of its two names counts."""
+        names = name, _ALIASES.get(name)
+        found = (value for key, value in reversed([*self.properties.items()]) if key in names)
+        return str(next(found, default)).strip()
+
     def number(self, name: str, default: int) -> int:
         """A time or size among the user's properties. As in librdkafka, `5m` is 5.
 
         Raises:
             ConfigError: it does not begin with a number.
         """
-        text = str(self.properties.get(name, default)).strip()
+        text = self.text(name, default)
         for base in (10, 0):
             with suppress(ValueError):
                 return int(text, base)

@@ -8,14 +8,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from struct import Struct
 from typing import Final
+from zlib import crc32
 
-from .batch import HEADER_BYTES, MAGIC, Buffer, CorruptBatchError, RecordBatchView
+from .batch import (
+    HEADER_BYTES,
+    LENGTH_PREFIX_BYTES,
+    MAGIC,
+    Buffer,
+    CorruptBatchError,
+    RecordBatchView,
+)
 from .compression import decompress
 from .markers import ControlType, read_end_marker
 
 MAGIC_POSITION: Final = 16
 """The same in all formats."""
+_OLD_START: Final = Struct(">8xiI")
+"""The size and the checksum of a message in format 0 or 1."""
+
+
+class OldFormatError(CorruptBatchError):
+    """A message is intact, but has a format from before Kafka 0.11."""
 
 
 @dataclass(slots=True)
@@ -67,7 +82,13 @@ def read_committed(
 def _whole_batch(data: Buffer, position: int) -> RecordBatchView | None:
     left_bytes = len(data) - position
     if left_bytes > MAGIC_POSITION and (magic := data[position + MAGIC_POSITION]) != MAGIC:
-        raise CorruptBatchError(f"record format {magic} is not {MAGIC}, that of Kafka since 0.11")
+        size, checksum = _OLD_START.unpack_from(data, position)
+        if magic < MAGIC and size > left_bytes - LENGTH_PREFIX_BYTES:
+            return None
+        end = position + LENGTH_PREFIX_BYTES + size
+        is_intact = magic < MAGIC and crc32(data[position + MAGIC_POSITION : end]) == checksum != 0
+        kind = OldFormatError if is_intact else CorruptBatchError
+        raise kind(f"record format {magic} is not {MAGIC}, that of Kafka since 0.11")
     if left_bytes < HEADER_BYTES:
         return None
     batch = RecordBatchView(data, position)

@@ -303,7 +303,6 @@ def _assign(consumer: Any, topic: str, partitions: tuple[int, ...], *, from_late
 PAYLOAD_MIN_BYTES: Final = 12
 """Four characters identify the run, eight the record."""
 _READY_POLL_S: Final = 0.05
-_NO_LEADER_YET: Final = frozenset({"NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAILABLE"})
 
 
 def latency_load(
@@ -322,7 +321,7 @@ def latency_load(
         ClientError: a record could not be written, or did not come within the time limit.
     """
     partitions = [Partition(topic, number) for number in cluster.partitions_of(topic)]
-    ends = _ends(cluster, partitions)
+    ends = end_offsets(cluster, partitions)
     failures: list[ClientError] = []
 
     def delivered(error: Any, _message: Any) -> None:
@@ -357,18 +356,6 @@ def latency_load(
         **rates(num_records, num_records * record_size, seconds),
         **latencies.summary(),
     }
-
-
-def _ends(cluster: Cluster, partitions: list[Partition]) -> dict[Partition, int]:
-    """The end offsets, with retries: a new topic's partitions may briefly have no leader."""
-    deadline_s = time.perf_counter() + cluster.timeout_s
-    while True:
-        try:
-            return end_offsets(cluster, partitions)
-        except ClientError as error:
-            if error.code not in _NO_LEADER_YET or time.perf_counter() >= deadline_s:
-                raise
-        time.sleep(_READY_POLL_S)
 
 
 def _assign_at(consumer: Any, ends: Mapping[Partition, int]) -> None:

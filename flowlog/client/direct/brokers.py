@@ -32,6 +32,7 @@ from flowlog.client.errors import (
     UNSUPPORTED,
     WRONG_CLUSTER,
     ClientError,
+    NotServingError,
     is_transient,
     refusal,
 )
@@ -127,9 +128,9 @@ class Brokers:
         self._bootstrap = settings.addresses()
         self.pin = self._dialer.pin
         self._creates_topics, self._logs_errors = creates_topics, logs_errors
-        age_ms = settings.number("metadata.max.age.ms", METADATA_AGE_MS)
-        interval_ms = settings.number("topic.metadata.refresh.interval.ms", age_ms)
-        self._metadata_age_s = (min(age_ms, interval_ms) if interval_ms > 0 else age_ms) / 1000
+        names = "metadata.max.age.ms", "topic.metadata.refresh.interval.ms"
+        ages_ms = [age_ms for name in names if (age_ms := settings.number(name, 0)) > 0]
+        self._metadata_age_s = min(ages_ms, default=METADATA_AGE_MS) / 1000
         self._metadata = Metadata()
         self._watched: set[str] = set()
         self._is_stale = False
@@ -247,6 +248,10 @@ class Brokers:
         while not pending.is_done:
             self._turn(1.0)
         return pending.result()
+
+    def was_throttled(self, since_s: float) -> bool:
+        """Whether a broker has held this client back for a quota since this monotonic time."""
+        return any(link.throttled_until_s > since_s for link in self._links.values())
 
     def close(self) -> None:
         """Close all links. Safe to call twice."""
@@ -410,6 +415,11 @@ class Brokers:
         due = [lookup.due_s for lookup in self._lookups.values()]
         return min(due + [link.deadline_s() for link in self._links.values()])
 
+    @property
+    def is_looking(self) -> bool:
+        """Whether a lookup waits for its response."""
+        return any(lookup.asked for lookup in self._lookups.values())
+
     def _turn(self, timeout_s: float) -> None:
         now_s = time.monotonic()
         if self._look_up(now_s):
@@ -446,7 +456,10 @@ class Brokers:
             self._refreshed_s = self._refreshed_s if has_backoff else now_s
             self._passed_over_s[address] = now_s
             lookup.due_s = now_s if has_backoff else now_s + RETRY_S
-            if error:
+            was_cut_off = isinstance(error, NotServingError) and pending.sent_s < inf
+            if error and not (
+                was_cut_off and address in self.pin.brokers
+            ):  # It may accept the next.
                 self._note_failure(address, error)
             return
         self._responder, self._responded_s = address, now_s

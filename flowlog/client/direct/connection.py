@@ -50,17 +50,17 @@ class Connection:
         address: Address,
         tls: ssl.SSLContext | None,
         *,
-        connect_s: float,
+        ip: str,
         timeout_s: float,
-        client_id: str = CLIENT_ID,
+        client_id: str,
     ) -> None:
         self._address = address
         self._client_id = client_id.encode()
         self._numbers = itertools.count(1)
         self.login_due_s = -math.inf
         try:
-            self.socket = socket.create_connection((address.host, address.port), connect_s)
-        except (OSError, UnicodeError) as error:
+            self.socket = socket.create_connection((ip, address.port), timeout_s)
+        except OSError as error:
             raise UnreachableError({address: error}) from None
         try:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -70,7 +70,6 @@ class Connection:
         except BaseException:
             self.close()
             raise
-        self.socket.settimeout(timeout_s)
         self.served: Mapping[int, Range] = {
             row.api_key: (row.min_version, row.max_version) for row in response.api_keys
         }

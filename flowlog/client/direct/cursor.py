@@ -8,14 +8,14 @@ from math import inf
 from typing import Any, Final
 from uuid import UUID
 
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import UNSUPPORTED, ClientError
 from flowlog.records.batch import (
     Buffer,
     CorruptBatchError,
     DecompressedTooLargeError,
     RecordBatchView,
 )
-from flowlog.records.committed import CommittedBatches, header_and_body
+from flowlog.records.committed import CommittedBatches, OldFormatError, header_and_body
 from flowlog.records.native import codec
 
 RECORDS_DAMAGED: Final = "RECORDS_DAMAGED"
@@ -53,6 +53,7 @@ class Cursor:
         self.missing_s = inf
         """Since when the metadata lacks the partition."""
         self.served_s = -inf
+        self.stable_offset = -1
         self.seek(offset)
 
     def seek(self, offset: int) -> None:
@@ -65,6 +66,10 @@ class Cursor:
         self._messages: list[Any] = []
         """The rest of a batch that was larger than a poll."""
         self.epoch_starts: dict[int, int] = {}
+        self.committed_epoch = NO_EPOCH
+        """Of the record before the position, as a commit names it; until the first fetch."""
+        self.replica: int | None = None
+        """The follower that the leader has named (KIP-392)."""
         self.request: object | None = None
         """The one in flight. The response to any other is ignored."""
         self.retry_s = -inf
@@ -91,24 +96,31 @@ class Cursor:
         """Of the last batch that was fetched."""
         return next(reversed(self.epoch_starts), NO_EPOCH)
 
-    def add(
-        self, found: CommittedBatches, *, stable_offset: int, high_watermark: int, asked_s: float
-    ) -> None:
+    def epoch_before(self, offset: int) -> int:
+        """The leader epoch of the record before this offset, if it was fetched since the last seek."""
+        started = [epoch for epoch, start in self.epoch_starts.items() if start < offset]
+        return started[-1] if started and offset <= self.fetch_offset else NO_EPOCH
+
+    def add(self, found: CommittedBatches) -> None:
         """Take a partition's share of a response."""
         self._batches.extend(found.batches)
         self.buffered_bytes += sum(batch.size_bytes for batch in found.batches)
         for epoch, offset in found.epoch_starts.items():
             self.epoch_starts.setdefault(epoch, offset)
-        # Apache Kafka notes its offsets before it reads, so records may lie beyond them.
-        has_moved = found.next_offset > self.fetch_offset
-        self.high_watermark = max(high_watermark, found.next_offset if has_moved else 0)
-        self.fetch_offset, self.confirmed_s, self.expected_s = found.next_offset, asked_s, inf
-        is_recent = asked_s >= self._ends_from_s
-        self.is_caught_up = is_recent and stable_offset <= self.fetch_offset
-        self._is_at_end = is_recent and stable_offset == self.fetch_offset
+        if found.next_offset > self.fetch_offset:
+            self.high_watermark = max(self.high_watermark, found.next_offset)
+            self._is_at_end = False
+        self.fetch_offset, self.expected_s = found.next_offset, inf
         if found.damage is not None:
             self.error = self.damage(found.damage, self.fetch_offset)
         self._skip_to_records()
+
+    def note_ends(self, *, stable_offset: int, high_watermark: int, asked_s: float) -> None:
+        """After `add`, take the ends that the leader has named. A follower's may be behind."""
+        self.stable_offset, self.high_watermark = stable_offset, high_watermark
+        self.confirmed_s, is_recent = asked_s, asked_s >= self._ends_from_s
+        self.is_caught_up = is_recent and stable_offset <= self.fetch_offset
+        self._is_at_end = is_recent and stable_offset == self.fetch_offset
 
     def common_end(self, epoch: int, end_offset: int) -> int:
         """Up to where the fetched records are in a log in which `epoch` ends at `end_offset`."""
@@ -116,6 +128,9 @@ class Cursor:
         return min(end_offset, self.fetch_offset, *later)
 
     def damage(self, reason: object, offset: int) -> ClientError:
+        if isinstance(reason, OldFormatError):
+            text = f"{self.part[0]}-{self.part[1]} has records in a format from before Kafka 0.11"
+            return ClientError(text, code=UNSUPPORTED, hint="only librdkafka reads them")
         return ClientError(
             f"{self.part[0]}-{self.part[1]} has records that cannot be read, at offset {offset}:"
             f" {reason}",

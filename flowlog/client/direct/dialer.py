@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import random
+import socket
 import threading
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
+from flowlog.client.errors import UnreachableError
 from flowlog.client.mismatch import find_mismatch
-from flowlog.client.pin import ClusterPin
+from flowlog.client.pin import OLD_BROKER, ClusterPin
 from flowlog.client.settings import FETCH_TIMEOUT_MS, Address, ClientSettings
 from flowlog.client.tokens import KeptToken
 from flowlog.security.sasl import LoginError, SaslLogin, client_login
@@ -21,9 +25,16 @@ from .connection import (
     connection_error,
     may_be_mismatch,
 )
+from .settings import TRUE
 
 METADATA: Final = 3
 METADATA_VERSIONS: Final = (4, 12)
+NEXT_IP_S: Final = 1.0
+"""How long an IP address may be silent if its host has another one."""
+IDLE_MS: Final = 180_000
+"""Azure's load balancers drop a connection without a word after four idle minutes."""
+_NEEDED_VERSIONS: Final = {0: 3, 1: 4, 2: 2, METADATA: 4, 9: 7, 10: 1, 11: 2, 28: 3}
+"""By API key. The newest are those of OffsetFetch and TxnOffsetCommit (KIP-447)."""
 
 
 class Dialer:
@@ -43,6 +54,8 @@ class Dialer:
         timeout_ms = settings.number("socket.timeout.ms", timeout_ms)
         self.timeout_s = timeout_ms / 1000
         self._connect_s = settings.number("socket.connection.setup.timeout.ms", timeout_ms) / 1000
+        self._keeps_alive = settings.text("socket.keepalive.enable").lower() in TRUE
+        self.idle_s = settings.number("connections.max.idle.ms", IDLE_MS) / 1000 or inf
         self.backoff_s = settings.number("reconnect.backoff.ms", 50) / 1000
         self.backoff_max_s = max(
             self.backoff_s, settings.number("reconnect.backoff.max.ms", 1000) / 1000
@@ -58,17 +71,12 @@ class Dialer:
         try:
             if self._token is not None:
                 self._token.get()  # Within the login, its error would lose its hint.
-            connection = connection or Connection(
-                address,
-                self._tls.current() if self._tls else None,
-                connect_s=self._connect_s,
-                timeout_s=self.timeout_s,
-                client_id=self._client_id,
-            )
-            connection.socket.settimeout(self.timeout_s)
+            connection = connection or self._connect(address)
+            connection.socket.settimeout(self._connect_s)
             if self.login is not None:
                 connection.log_in_if_due(self.login)
             if is_new and METADATA in connection.served:  # A controller's listener lacks it.
+                connection.socket.settimeout(self.timeout_s)
                 version = connection.version(METADATA, (1, METADATA_VERSIONS[1]))
                 request = messages.metadata.MetadataRequest(topics=[])
                 self.pin.check(connection.call(METADATA, version, request).cluster_id, address)
@@ -84,6 +92,36 @@ class Dialer:
             was_open = connection is not None
             raise mismatch or connection_error(error, address, was_open=was_open) from None
         self._known.add(address)
+        return connection
+
+    def _connect(self, address: Address) -> Connection:
+        try:
+            found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            raise UnreachableError({address: error}) from None
+        known = self.pin.reached.get(address)
+        ips = sorted(dict.fromkeys(str(one[4][0]) for one in found), key=lambda ip: ip != known)
+        silent = []
+        for ip in ips if len(ips) > 1 else ():
+            try:
+                return self._greet(address, ip, min(NEXT_IP_S, self._connect_s))
+            except UnreachableError as error:
+                if isinstance(error.reasons[address], TimeoutError):
+                    silent.append(ip)
+            except (OSError, EOFError):
+                silent.append(ip)
+        # None was quick. One that may only be slow gets all the time, or tells why it fails.
+        return self._greet(address, random.choice(silent or ips), self._connect_s)
+
+    def _greet(self, address: Address, ip: str, timeout_s: float) -> Connection:
+        tls = self._tls.current() if self._tls else None
+        connection = Connection(address, tls, ip=ip, timeout_s=timeout_s, client_id=self._client_id)
+        connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, self._keeps_alive)
+        self.pin.reached[address] = ip
+        if any(
+            served[1] < _NEEDED_VERSIONS.get(key, 0) for key, served in connection.served.items()
+        ):
+            self.pin.obstacle = OLD_BROKER
         return connection
 
 

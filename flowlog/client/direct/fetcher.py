@@ -18,7 +18,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 
 from .brokers import Brokers
-from .cursor import Batch, Cursor, TopicPart
+from .cursor import NO_EPOCH, Batch, Cursor, TopicPart
 from .fetching import BEGINNING, END, LINGER_MS, Fetching, Jump, Limits
 
 __all__ = ["BEGINNING", "END", "Batch", "Fetched", "Fetcher", "Jump"]
@@ -69,11 +69,10 @@ class Fetcher:
         """The caller may send its own requests there too."""
         room_bytes = self.brokers.response_bytes_max
         room_bytes -= min(room_bytes // 2, 2**20)  # A response has more than its records.
-        partition_bytes = settings.number("fetch.message.max.bytes", 2**20)
         limits = Limits(
             wait_ms=settings.number("fetch.wait.max.ms", WAIT_MS),
             response_bytes=min(settings.number("fetch.max.bytes", 8 * 2**20), room_bytes),
-            partition_bytes=settings.number("max.partition.fetch.bytes", partition_bytes),
+            partition_bytes=settings.number("max.partition.fetch.bytes", 2**20),
             buffer_bytes=1024 * settings.number("queued.max.messages.kbytes", 16 * 1024),
             backoff_s=settings.number("fetch.error.backoff.ms", 100) / 1000,
         )
@@ -130,6 +129,16 @@ class Fetcher:
     def position(self, part: TopicPart) -> int:
         """All committed records before this offset are delivered; negative until it is known."""
         return self._cursors[part].position
+
+    def epoch_before(self, part: TopicPart, offset: int) -> int:
+        """The leader epoch to commit with this offset; -1 if it is not known."""
+        return self._cursors[part].epoch_before(offset) if part in self._cursors else NO_EPOCH
+
+    def expect_epoch(self, part: TopicPart, offset: int, epoch: int) -> None:
+        """After a seek to a committed offset: report a `Jump` if the log was truncated before it."""
+        for cursor in self._assigned([part]):
+            if 0 < offset == cursor.fetch_offset and cursor.request is None:
+                cursor.committed_epoch = epoch
 
     # Reading
 

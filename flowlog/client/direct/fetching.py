@@ -5,6 +5,9 @@ share a fetch that the broker parks until records arrive. All others use the qui
 backlog, a seek or a resume never waits behind that one. There are no fetch sessions.
 
 A fetch names the epoch of the last batch, so that the leader reports a truncated log (KIP-595).
+
+With a rack, a leader may name a follower to read from. Only leaders know where a log ends, so the
+cursor returns to the leader whenever the follower has no more. That request brings no records.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, refusal
 from flowlog.client.permissions import Permission
 from flowlog.client.remedies import has_remedy
-from flowlog.records.committed import read_committed
+from flowlog.records.committed import OldFormatError, read_committed
 from flowlog.wire import messages
 
 from .brokers import Brokers, LeaderOf
@@ -41,6 +44,8 @@ OVERDUE_S: Final = 0.5
 """After this silence, and again and again, the metadata may name a new leader."""
 MISSING_S: Final = 10.0
 """Brokers learn of a new topic one by one, so it counts as missing only after this time."""
+RACKLESS_S: Final = 30.0
+"""After a follower has failed, the leaders serve for so long."""
 SHARE_MIN_BYTES: Final = 64 * 1024
 _FIRST_TOPIC_ID_VERSION: Final = 13
 
@@ -83,6 +88,7 @@ class _Request:
     cursors: Sequence[Cursor]
     pending: Pending
     wait_ms: int
+    """How long it may wait for new records."""
 
 
 class Fetching:
@@ -101,7 +107,8 @@ class Fetching:
         self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset
         self._requests: dict[tuple[int, str], _Request] = {}
         self._metadata_count = 0
-        self._next_refresh_s = -inf
+        self._next_refresh_s = self._rackless_until_s = -inf
+        self._rack = brokers.settings.text("client.rack")
 
     def receive(self) -> None:
         """Hand the responses that have arrived to their cursors."""
@@ -124,12 +131,15 @@ class Fetching:
             if cursor.is_paused or cursor.error or cursor.buffered_bytes >= share:
                 cursor.expected_s = inf
                 continue
+            if cursor.replica is not None and now_s >= cursor.expected_s + OVERDUE_S:
+                self._leave_follower(cursor, now_s)
             if cursor.request is None:
                 cursor.expected_s = min(cursor.expected_s, now_s + self._limits.wait_ms / 1000)
                 if now_s < cursor.retry_s:
                     next_s = min(next_s, cursor.retry_s)
                 elif (node_id := self._leader_of(cursor, now_s)) is not None:
-                    by_node.setdefault(node_id, []).append(cursor)
+                    source = node_id if cursor.replica is None else cursor.replica
+                    by_node.setdefault(source, []).append(cursor)
             if now_s >= max(cursor.expected_s + OVERDUE_S, self._next_refresh_s):
                 self._next_refresh_s = now_s + OVERDUE_S
                 self._brokers.refresh()
@@ -143,7 +153,11 @@ class Fetching:
         """Have a partition's next response come without waiting for records."""
         cursor.is_caught_up = False
         if isinstance(cursor.request, _Request) and cursor.request.wait_ms > LINGER_MS:
-            cursor.request = None
+            cursor.request = cursor.replica = None
+
+    def _leave_follower(self, cursor: Cursor, now_s: float) -> None:
+        cursor.request = cursor.replica = None
+        cursor.is_caught_up, self._rackless_until_s = False, now_s + RACKLESS_S
 
     # Metadata
 
@@ -153,6 +167,10 @@ class Fetching:
         if topic is None:
             return None
         if number in topic.leaders:
+            if cursor.committed_epoch >= 0 and leader is not None:
+                if cursor.committed_epoch <= leader.epoch:  # Else the commit came from another log.
+                    cursor.epoch_starts[cursor.committed_epoch] = cursor.position - 1
+                cursor.committed_epoch = NO_EPOCH
             cursor.missing_s = inf
             if cursor.topic_id is None:
                 cursor.topic_id = topic.topic_id
@@ -175,7 +193,7 @@ class Fetching:
         for request in self._requests.values():
             for cursor in self._waiting_for(request):
                 leader = self._brokers.leader(cursor.part)
-                if leader is not None and leader.node_id != request.node_id:
+                if leader is not None and request.node_id not in (leader.node_id, cursor.replica):
                     cursor.request, cursor.is_caught_up, cursor.retry_s = None, False, now_s
 
     # Requests
@@ -193,7 +211,8 @@ class Fetching:
             self._list_offsets(node_id, unplaced)
         else:
             is_idle = all(cursor.is_caught_up for cursor in cursors)
-            self._fetch(node_id, QUICK, cursors, LINGER_MS if is_idle else 0, share)
+            wait_ms = min(LINGER_MS, self._limits.wait_ms) if is_idle else 0
+            self._fetch(node_id, QUICK, cursors, wait_ms, share)
 
     def _fetch(
         self, node_id: int, lane: str, cursors: list[Cursor], wait_ms: int, share: int
@@ -218,8 +237,11 @@ class Fetching:
                     partition_max_bytes=share,
                 )
             )
+        # A backlog returns at once, unless the broker needs the time to read it from tiered storage.
+        has_backlog = any(cursor.stable_offset > cursor.fetch_offset for cursor in cursors)
         request = kinds.FetchRequest(
-            max_wait_ms=wait_ms,
+            max_wait_ms=self._limits.wait_ms if has_backlog else wait_ms,
+            rack_id=self._rack if time.monotonic() >= self._rackless_until_s else "",
             min_bytes=1,
             max_bytes=self._limits.response_bytes,
             isolation_level=READ_COMMITTED,
@@ -227,7 +249,7 @@ class Fetching:
         )
         has_ids = all(topic.topic_id for topic in topics)
         versions = 4, _FIRST_TOPIC_ID_VERSION if has_ids else _FIRST_TOPIC_ID_VERSION - 1
-        timeout_s = self._brokers.timeout_s + wait_ms / 1000
+        timeout_s = self._brokers.timeout_s + request.max_wait_ms / 1000
         pending = self._brokers.send(
             node_id, FETCH, versions, request, lane=lane, timeout_s=timeout_s
         )
@@ -260,6 +282,8 @@ class Fetching:
         if pending.error is not None:
             for cursor in cursors:
                 cursor.is_caught_up = False
+                if cursor.replica is not None:
+                    self._leave_follower(cursor, now_s)
                 if pending.error.code in ("UNSUPPORTED_VERSION", "RECORD_TOO_LARGE"):
                     cursor.error = pending.error
         elif pending.api_key == LIST_OFFSETS:
@@ -297,13 +321,28 @@ class Fetching:
                 pass
             elif row.error_code:
                 self._refuse(cursor, row.error_code, now_s)
+            elif row.diverging_epoch.end_offset >= 0 and cursor.replica is not None:
+                self._leave_follower(cursor, now_s)  # It may only be behind.
             elif row.diverging_epoch.end_offset >= 0:
                 self._truncate(cursor, row.diverging_epoch)
             else:
                 self._take_row(cursor, row, pending.sent_s, total_bytes, is_first=is_first)
                 is_stuck = not total_bytes and row.last_stable_offset > cursor.fetch_offset
+                if self._rack:
+                    self._choose_replica(cursor, row, now_s)
+                is_stuck &= cursor.replica is None
                 cursor.retry_s = now_s + LINGER_MS / 1000 if is_stuck else -inf
             is_first = is_first and not row.records
+
+    def _choose_replica(self, cursor: Cursor, row: Any, now_s: float) -> None:
+        if cursor.replica is not None:
+            if not row.records or row.last_stable_offset <= cursor.fetch_offset:
+                cursor.replica, cursor.is_caught_up = None, False
+        elif (named := row.preferred_read_replica) >= 0:
+            if self._brokers.locate(named):
+                cursor.replica = named
+            else:
+                self._leave_follower(cursor, now_s)
 
     def _take_row(
         self, cursor: Cursor, row: Any, asked_s: float, total_bytes: int, *, is_first: bool
@@ -314,13 +353,18 @@ class Fetching:
         aborted = [(one.producer_id, one.first_offset) for one in row.aborted_transactions or ()]
         found = read_committed(data, offset, aborted)
         is_stable_known = row.last_stable_offset >= 0
-        cursor.add(
-            found,
-            stable_offset=row.last_stable_offset if is_stable_known else row.high_watermark,
-            high_watermark=row.high_watermark,
-            asked_s=asked_s,
-        )
-        if found.next_offset > offset:
+        has_moved = found.next_offset > offset
+        cursor.add(found)
+        if cursor.replica is None:
+            cursor.note_ends(
+                stable_offset=row.last_stable_offset if is_stable_known else row.high_watermark,
+                # Apache Kafka notes its offsets before it reads, so records may lie beyond them.
+                high_watermark=max(row.high_watermark, found.next_offset if has_moved else 0),
+                asked_s=asked_s,
+            )
+        if isinstance(found.damage, OldFormatError):
+            self._brokers.pin.obstacle = str(cursor.error)
+        if has_moved:
             cursor.served_s = asked_s
         elif data and is_first and not cursor.error:  # A broker never cuts that one (KIP-74).
             cursor.error = cursor.damage("the batch is cut short", offset)
@@ -329,7 +373,9 @@ class Fetching:
         cursor.is_caught_up, cursor.retry_s = False, now_s + self._limits.backoff_s
         topic, number = cursor.part
         error = refusal(code, f"read {topic}-{number}", needs=[Permission("Read", "topic", topic)])
-        if has_remedy(error.code):
+        if cursor.replica is not None:  # Only the leader's word counts.
+            self._leave_follower(cursor, now_s)
+        elif has_remedy(error.code):
             self._brokers.recover(LeaderOf(topic, number), error.code)
         elif code == ErrorCode.offset_out_of_range:
             self._leave_range(cursor)

@@ -102,7 +102,7 @@ class Link:
         self._filled_bytes = 0
         self._progress_s = -inf
         """When the oldest request in flight, or its response, last moved."""
-        self._hold_until_s = -inf
+        self.throttled_until_s = self._hold_until_s = -inf
         """The end of a backoff, or of the broker's throttling."""
         self._backoff_s = dialer.backoff_s
 
@@ -124,8 +124,10 @@ class Link:
         """
         timeout_s = self._dialer.timeout_s if timeout_s is None else timeout_s
         pending = Pending(api_key, versions, request, timeout_s)
+        if (now_s := time.monotonic()) >= self._idle_end_s():
+            self._hang_up()
         self._queued.append(pending)
-        self._start_queued(time.monotonic())
+        self._start_queued(now_s)
         return pending
 
     def close(self) -> None:
@@ -136,7 +138,7 @@ class Link:
 
     def deadline_s(self) -> float:
         """When `on_time` has work, unless the socket is ready before."""
-        deadline_s = inf
+        deadline_s = self._idle_end_s()
         if self._in_flight:
             deadline_s = max(self._progress_s, self._hold_until_s) + self._in_flight[0].timeout_s
         if self._dial is not None:
@@ -169,6 +171,12 @@ class Link:
                 self._lose(TimeoutError())
         if self._queued:
             self._start_queued(now_s)
+        elif now_s >= self._progress_s + self._dialer.idle_s and now_s >= self._idle_end_s():
+            self._hang_up()
+
+    def _idle_end_s(self) -> float:
+        is_idle = self._connection is not None and not (self._in_flight or self._queued)
+        return self._progress_s + self._dialer.idle_s if is_idle else inf
 
     def _is_silent(self, now_s: float) -> bool:
         since_s = max(self._progress_s, self._hold_until_s)
@@ -194,7 +202,7 @@ class Link:
             self.close()
             raise outcome
         else:
-            self._connection = outcome
+            self._connection, self._progress_s = outcome, time.monotonic()
             outcome.socket.setblocking(False)
             self._listen(selectors.EVENT_READ)
 
@@ -245,7 +253,8 @@ class Link:
                 if not self._in_flight:  # A login cannot share the connection (KIP-368).
                     self._start_dial()
                 return
-            pending = self._queued.popleft()
+            if (pending := self._queued.popleft()).is_done:  # Its sender has given it up.
+                continue
             try:
                 pending.version = connection.version(pending.api_key, pending.versions)
             except ClientError as error:
@@ -325,4 +334,4 @@ class Link:
         self._in_flight.popleft()
         self.error, self._backoff_s = None, self._dialer.backoff_s
         if (throttle_ms := getattr(pending.response, "throttle_time_ms", 0)) > 0:  # KIP-219
-            self._hold_until_s = time.monotonic() + throttle_ms / 1000
+            self.throttled_until_s = self._hold_until_s = time.monotonic() + throttle_ms / 1000

@@ -51,10 +51,15 @@ IN_FLIGHT_MAX: Final = 5
 """Batches of a partition, and requests of a link."""
 REQUEST_BYTES: Final = 1_000_000
 """A larger batch has a request to itself."""
+ACK_TIMEOUT_MS: Final = 30_000
+THROTTLED: Final = "the cluster throttles this client, which exceeds its quota (producer_byte_rate)"
 STALL_S: Final = 0.5
 WARN_S: Final = 5.0
 TOPIC_WAIT_MS: Final = 30_000
 """A new topic may take so long to reach all brokers."""
+EPOCH_MAX: Final = 2**15 - 1
+_FORGOTTEN: Final = ("UNKNOWN_PRODUCER_ID", "OUT_OF_ORDER_SEQUENCE_NUMBER")
+"""With one batch in flight, these say that the leader no longer knows the earlier ones."""
 
 Body = tuple[int, int, int, int, bytes]
 """As `Batcher.take` returns it: partition, count, first and highest timestamp, records."""
@@ -80,6 +85,7 @@ class _Batch:
     codec: Codec
     added_s: float
     is_numbered: bool = False
+    failure_count: int = 0
     attempt: _Flight | None = None
 
 
@@ -114,6 +120,7 @@ class Producer:
     """An idempotent producer. Used by one thread at a time; nothing moves between its calls."""
 
     transactional_id: str | None = None
+    _window = IN_FLIGHT_MAX
 
     def __init__(self, brokers: Brokers, *, delivery_timeout_s: float = inf) -> None:
         """It gets its id when it has the first batch."""
@@ -123,17 +130,28 @@ class Producer:
         self.size_bytes = 0
         """Of the batches that are not acknowledged."""
         settings = brokers.settings
-        properties = settings.properties
-        name = properties.get("compression.type", properties.get("compression.codec", "none"))
-        self._codec = Codec[str(name).strip().upper()]
+        self._codec = Codec[settings.text("compression.type", "none").upper()]
         self._delivery_timeout_s = delivery_timeout_s
-        self._ack_timeout_ms = settings.number("request.timeout.ms", int(800 * brokers.timeout_s))
+        self._ack_timeout_ms = settings.number("request.timeout.ms", ACK_TIMEOUT_MS)
+        silence_ms = (
+            self._ack_timeout_ms + 2000
+        )  # A leader is silent while it waits for its followers.
+        self._silence_s = (
+            settings.number("socket.timeout.ms", max(silence_ms, round(1000 * brokers.timeout_s)))
+            / 1000
+        )
+        self._retries = settings.number("retries", 2**31)
+        self._request_bytes = min(
+            REQUEST_BYTES, settings.number("message.max.bytes", REQUEST_BYTES)
+        )
         self._topic_wait_s = (
             settings.number("topic.metadata.propagation.max.ms", TOPIC_WAIT_MS) / 1000
         )
         self._produce_versions = (3, 11)
         self._id, self._epoch = NO_PRODUCER_ID, NO_PRODUCER_EPOCH
         self._sequences: dict[TopicPart, int] = {}
+        self._epochs: dict[TopicPart, int] = {}
+        """Of the partitions whose sequence numbers have started again."""
         self._queues: dict[TopicPart, _Queue] = {}
         self._flights: list[_Flight] = []
         self._call: Call | None = None
@@ -229,6 +247,9 @@ class Producer:
     def fail(self, error: ClientError) -> None:
         """Drop all batches, and take no more until `reset`. The first error stays."""
         self.error = self.error or error
+        for flight in self._flights:
+            if flight.pending.sent_s == inf:  # It would only use up a quota.
+                flight.pending.fail(error)
         self._queues, self._flights, self._call, self.size_bytes = {}, [], None, 0
         self._take_id(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 
@@ -258,6 +279,7 @@ class Producer:
     def _take_id(self, producer_id: int, epoch: int) -> None:
         self._id, self._epoch = producer_id, epoch
         self._sequences.clear()
+        self._epochs.clear()
 
     # Sending
 
@@ -286,7 +308,12 @@ class Producer:
             waiting, link = deque(queues), self.brokers.link(node_id)
             while waiting and link.pending_count < IN_FLIGHT_MAX:
                 batches = self._next_batches(waiting)
-                pending = link.send(PRODUCE, self._produce_versions, self._request(batches))
+                pending = link.send(
+                    PRODUCE,
+                    self._produce_versions,
+                    self._request(batches),
+                    timeout_s=self._silence_s,
+                )
                 flight = _Flight(pending, batches)
                 self._flights.append(flight)
                 for queue, batch in batches:
@@ -299,7 +326,7 @@ class Producer:
     def _next_batches(self, waiting: deque[_Queue]) -> list[tuple[_Queue, _Batch]]:
         """Those of one request: at most one for each partition."""
         batches: list[tuple[_Queue, _Batch]] = []
-        room_bytes = REQUEST_BYTES
+        room_bytes = self._request_bytes
         while waiting:
             queue = waiting[0]
             batch = queue.batches[queue.sent_count]
@@ -316,12 +343,13 @@ class Producer:
         _, count, first_timestamp_ms, max_timestamp_ms, _ = batch.body
         sequence = self._sequences.get(part, 0)
         self._sequences[part] = add_to_sequence(sequence, count)
+        epoch = self._epochs.get(part, self._epoch)
         attributes = batch.codec | (TRANSACTIONAL_BIT if self.transactional_id else 0)
         HEADER.pack_into(
             batch.encoded,
             0,
             *(0, len(batch.encoded) - LENGTH_PREFIX_BYTES, -1, MAGIC, 0, attributes, count - 1),
-            *(first_timestamp_ms, max_timestamp_ms, self._id, self._epoch, sequence, count),
+            *(first_timestamp_ms, max_timestamp_ms, self._id, epoch, sequence, count),
         )
         seal(batch.encoded)
         batch.is_numbered = True
@@ -354,25 +382,35 @@ class Producer:
             for queue, batch in flight.batches:
                 if batch.attempt is flight:
                     batch.attempt = None
-                    self._settle(queue, batch, rows.get(queue.part), error)
+                    self._settle(queue, batch, rows.get(queue.part), flight.pending)
 
-    def _settle(self, queue: _Queue, batch: _Batch, row: Any, error: ClientError | None) -> None:
-        if row is None or batch is not queue.batches[0]:
-            self._retry(queue, error)
-        elif row.error_code in (ErrorCode.none, ErrorCode.duplicate_sequence_number):
-            self.size_bytes -= len(queue.batches.popleft().encoded)
-            queue.sent_count -= 1
-            queue.window, queue.backoff_s, queue.error = IN_FLIGHT_MAX, 0.0, None
-            if not queue.batches:
-                del self._queues[queue.part]
-        else:
+    def _settle(self, queue: _Queue, batch: _Batch, row: Any, pending: Pending) -> None:
+        error = pending.error
+        if row is not None and batch is queue.batches[0]:
+            if row.error_code in (ErrorCode.none, ErrorCode.duplicate_sequence_number):
+                queue.window, queue.backoff_s, queue.error = self._window, 0.0, None
+                queue.sent_count -= 1
+                return self._finish_first(queue, row.base_offset)
             topic, partition = queue.part
-            needs = [Permission("Write", "topic", topic)]
-            action = f"write to {topic}-{partition}"
+            action, needs = f"write to {topic}-{partition}", [Permission("Write", "topic", topic)]
             error = refusal(row.error_code, action, row.error_message, needs=needs)
             if not has_remedy(error.code):
-                raise DeliveryError(topic, error)
-            self._retry(queue, error)
+                return self._give_up(queue, error)
+        if error and pending.sent_s < inf and error.code != "CONCURRENT_TRANSACTIONS":
+            batch.failure_count += 1
+        self._retry(queue, error)
+        if error and batch.failure_count > self._retries:
+            self._give_up(queue, error)
+
+    def _finish_first(self, queue: _Queue, outcome: int | ClientError) -> None:
+        """A partition's oldest batch is done. `outcome` is its offset, or -1 if that is unknown."""
+        self.size_bytes -= len(queue.batches.popleft().encoded)
+        if not queue.batches:
+            del self._queues[queue.part]
+
+    def _give_up(self, queue: _Queue, error: ClientError) -> None:
+        """A partition's oldest batch cannot be written."""
+        raise DeliveryError(queue.part[0], error)
 
     def _retry(self, queue: _Queue, error: ClientError | None) -> None:
         queue.rewind()
@@ -385,18 +423,36 @@ class Producer:
         if now_s < self._next_look_s:
             return
         self._next_look_s = now_s + STALL_S
-        for (topic, partition), queue in self._queues.items():
-            if 0 < self.partition_count(topic) <= partition:  # It was created again, smaller.
-                raise DeliveryError(topic, missing_partition(topic, partition))
-            error = queue.error or (self._call and self._call.error)
-            if now_s >= queue.batches[0].added_s + self._delivery_timeout_s:
-                reason = error or self.brokers.last_error or "no broker responds"
-                text = f"records for {topic}-{partition} were not written in time: {reason}"
-                raise DeliveryError(topic, ClientError(text, code=TIMED_OUT))
-            if error and now_s >= queue.batches[0].added_s + WARN_S:
-                log.warning("%s; trying again", error, extra=RARELY)
+        gone: dict[str, ClientError] = {}
+        for topic in {topic for topic, _ in self._queues}:
+            try:
+                self.partition_count(topic)
+            except ClientError as missing:
+                gone[topic] = missing
+        for (topic, _), queue in list(self._queues.items()):
+            while queue.batches and (error := gone.get(topic) or self._stall_error(queue, now_s)):
+                self._give_up(queue, error)
         if any(flight.pending.sent_s < now_s - STALL_S for flight in self._flights):
             self.brokers.refresh()  # A dead machine is silent, and may have a successor already.
+
+    def _stall_error(self, queue: _Queue, now_s: float) -> ClientError | None:
+        (topic, partition), added_s = queue.part, queue.batches[0].added_s
+        known = self.brokers.topic(topic)
+        if known and 0 < len(known.leaders) <= partition and now_s >= added_s + 2 * STALL_S:
+            return missing_partition(topic, partition)
+        is_throttled = self.brokers.was_throttled(added_s)
+        error = queue.error or (self._call and self._call.error)
+        if now_s >= added_s + self._delivery_timeout_s:
+            reason = (
+                THROTTLED
+                if is_throttled
+                else error or self.brokers.last_error or "no broker responds"
+            )
+            text = f"records for {topic}-{partition} were not written in time: {reason}"
+            return ClientError(text, code=TIMED_OUT)
+        if (error or is_throttled) and now_s >= added_s + WARN_S:
+            log.warning("%s", f"{error}; trying again" if error else THROTTLED, extra=RARELY)
+        return None
 
     def _check_missing(self, name: str, code: ErrorCode) -> None:
         needs = [Permission("Write", "topic", name)]
@@ -409,6 +465,53 @@ class Producer:
         elif now_s >= self._missing_since_s.setdefault(name, now_s) + self._topic_wait_s:
             del self._missing_since_s[name]
             raise DeliveryError(name, error)
+
+
+class LastingProducer(Producer):
+    """Reports on each batch, and goes on after one that fails: its callers cannot redo their work.
+
+    A partition has one batch in flight. After a failure it starts again at sequence 0 with a higher
+    epoch, as in Java's producer (KIP-360), so the failed batch cannot land behind a later one.
+    """
+
+    _window = 1
+
+    def __init__(
+        self,
+        brokers: Brokers,
+        report: Callable[[TopicPart, int, int | ClientError], None],
+        *,
+        delivery_timeout_s: float,
+    ) -> None:
+        """`report` gets a partition's batches in order: the count of records, and the offset or error."""
+        super().__init__(brokers, delivery_timeout_s=delivery_timeout_s)
+        self._report = report
+
+    def is_busy(self, part: TopicPart) -> bool:
+        return part in self._queues
+
+    def fail(self, error: ClientError) -> None:
+        for queue in list(self._queues.values()):
+            while queue.batches:
+                self._finish_first(queue, error)
+        super().fail(error)
+
+    def _finish_first(self, queue: _Queue, outcome: int | ClientError) -> None:
+        count = queue.batches[0].body[1]
+        super()._finish_first(queue, outcome)
+        self._report(queue.part, count, outcome)
+
+    def _give_up(self, queue: _Queue, error: ClientError) -> None:
+        batch, part = queue.batches[0], queue.part
+        queue.rewind()
+        was_first = self._sequences.get(part) == batch.body[1]
+        if batch.is_numbered:
+            batch.is_numbered, self._sequences[part] = False, 0
+            self._epochs[part] = self._epochs.get(part, self._epoch) + 1
+        if was_first or error.code not in _FORGOTTEN:
+            self._finish_first(queue, error)
+        if self._epochs.get(part) == EPOCH_MAX:
+            raise ClientError("the producer needs a new id", code=TIMED_OUT)
 
 
 def missing_partition(topic: str, partition: int) -> ClientError:

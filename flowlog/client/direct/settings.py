@@ -9,8 +9,8 @@ from typing import Final
 from flowlog.client.settings import ClientSettings
 from flowlog.security.sasl import MECHANISMS, OAUTHBEARER
 
-_TRUE: Final = ("true", "t", "1")
-_BOOLEAN: Final = (*_TRUE, "false", "f", "0")
+TRUE: Final = ("true", "t", "1")
+_BOOLEAN: Final = (*TRUE, "false", "f", "0")
 
 Honoured = Mapping[str, Collection[str] | range | None]
 """The values of each property, in lower case or as numbers; None for any."""
@@ -19,7 +19,9 @@ _CONNECTIONS: Final[Honoured] = {
     "client.id": None,
     "socket.timeout.ms": range(10, 300_001),
     "socket.connection.setup.timeout.ms": range(1000, 2**31),
-    "socket.nagle.disable": _TRUE,
+    "socket.nagle.disable": TRUE,
+    "socket.keepalive.enable": _BOOLEAN,
+    "connections.max.idle.ms": range(2**31),
     "reconnect.backoff.ms": range(1, 3_600_001),
     "reconnect.backoff.max.ms": range(3_600_001),
     "receive.message.max.bytes": range(1000, 2**31),
@@ -45,7 +47,8 @@ _SECURITY: Final[Honoured] = {
 _FETCHING: Final[Honoured] = {
     "auto.offset.reset": ("earliest", "smallest", "beginning", "latest", "largest", "end"),
     "isolation.level": ("read_committed",),
-    "check.crcs": _TRUE,
+    "client.rack": None,
+    "check.crcs": TRUE,
     "fetch.wait.max.ms": range(1, 300_001),
     "fetch.max.bytes": range(1, 2**31 - 2**21),
     "max.partition.fetch.bytes": range(1, 1_000_000_001),
@@ -56,7 +59,7 @@ _FETCHING: Final[Honoured] = {
 
 _PRODUCING: Final[Honoured] = {
     **dict.fromkeys(("acks", "request.required.acks"), ("all", "-1")),
-    "enable.idempotence": _TRUE,
+    "enable.idempotence": TRUE,
     "partitioner": ("murmur2_random",),
     **dict.fromkeys(
         ("compression.type", "compression.codec"), ("none", "gzip", "snappy", "lz4", "zstd")
@@ -67,6 +70,7 @@ _PRODUCING: Final[Honoured] = {
     "message.max.bytes": range(1000, 1_000_000_001),
     "queue.buffering.max.kbytes": range(1, 2**31),
     **dict.fromkeys(("message.timeout.ms", "delivery.timeout.ms"), range(2**31)),
+    **dict.fromkeys(("retries", "message.send.max.retries"), range(1, 2**31)),
     "request.timeout.ms": range(1, 900_001),
     "transaction.timeout.ms": range(1000, 2**31),
     "topic.metadata.propagation.max.ms": range(3_600_001),

@@ -61,6 +61,14 @@ def overtaken_error(part: Partition, offset: int) -> FlowlogError:
     )
 
 
+def recreated_error(topic: str) -> FlowlogError:
+    return FlowlogError(
+        f"topic {topic} was deleted and created again while it was being read",
+        code="TOPIC_RECREATED",
+        hint="start again",
+    )
+
+
 class Follower:
     """See `Connection.follow`."""
 
@@ -122,11 +130,7 @@ class Follower:
             if found == known:
                 continue
             if found.topic_id != known.topic_id:
-                raise FlowlogError(
-                    f"topic {topic} was deleted and created again while it was being read",
-                    code="TOPIC_RECREATED",
-                    hint="start again",
-                )
+                raise recreated_error(topic)
             added = range(known.partition_count, found.partition_count)
             if added:
                 self._cursor.add({Partition(topic, number): 0 for number in added})

@@ -1,54 +1,41 @@
-"""A `Connection` to a Kafka cluster, through librdkafka."""
+"""A `Connection` to a Kafka cluster."""
 
 from __future__ import annotations
 
 import dataclasses
 import logging
+import os
 import threading
 import time
 from collections.abc import Collection
 from concurrent.futures import Future
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from flowlog.base.logs import RARELY
 from flowlog.client import offsets as log_offsets
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, reading_error
+from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import Partition
-from flowlog.client.records import OutgoingRecord, ReceivedRecord
-from flowlog.client.settings import ClientSettings, new_client
+from flowlog.client.records import OutgoingRecord
+from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.topics import prepare_topics
+from flowlog.streams.runtime.direct.choice import choose_transport
 from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.streams.runtime.runnable import RunnableApp
 
 from .connection import Connection
-from .following import Batch, Offsets, overtaken_error
+from .cursors import DirectCursor, KafkaCursor
+from .direct_writer import DirectWriter
+from .following import Cursor, Offsets
 from .records import Sent
 from .writer import Writer
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 
 WATCH_S: Final = 3.0
-BATCH_RECORDS: Final = 1_000
-
-_READER: Final = {
-    # A fetch returns as soon as there are records. This only delays partitions that join late.
-    "fetch.wait.max.ms": 100,
-    "fetch.queue.backoff.ms": 5,
-    "queued.max.messages.kbytes": 4 << 10,
-    "socket.nagle.disable": True,
-    "allow.auto.create.topics": False,
-}
-_READER_ESSENTIALS: Final = {
-    "auto.offset.reset": "error",
-    "enable.partition.eof": True,
-    "isolation.level": "read_committed",
-}
-"""The user's settings do not override these."""
-_REFUSALS: Final = ("TOPIC_AUTHORIZATION_FAILED", "_BAD_COMPRESSION", "_BAD_MSG", "INVALID_MSG")
 
 
 class KafkaConnection(Connection):
@@ -61,12 +48,17 @@ class KafkaConnection(Connection):
             ClientError: the cluster cannot be reached.
             ConfigError: librdkafka refuses the settings.
         """
+        settings = settings.pinned()
         self.cluster = Cluster(settings, retries_timeouts=True)
         super().__init__(app.topology(), RoutedTables(QueryClient(self.cluster, app.topology())))
         self._identities: dict[str, TopicIdentity] = {}
         self._deleted: set[str] = set()
         self._find_declared_topics(app.partitions)
-        self._writer = Writer(settings, list(self._identities))
+        wanted = "librdkafka" if os.environ.get("FLOWLOG_TRANSPORT") == "librdkafka" else "auto"
+        self._is_direct = choose_transport(settings, wanted).is_direct
+        self._writer = (
+            DirectWriter(settings) if self._is_direct else Writer(settings, list(self._identities))
+        )
         self._ended = threading.Event()
         threading.Thread(target=self._watch, name="flowlog-topics", daemon=True).start()
 
@@ -98,8 +90,8 @@ class KafkaConnection(Connection):
         found = log_offsets.offsets_for_time(self.cluster, parts, at)
         return {part: min(found[part], ends[part]) for part in parts}
 
-    def open_cursor(self, offsets: Offsets) -> KafkaCursor:
-        return KafkaCursor(self.cluster.settings, offsets)
+    def open_cursor(self, offsets: Offsets) -> Cursor:
+        return (DirectCursor if self._is_direct else KafkaCursor)(self.cluster.settings, offsets)
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -136,58 +128,3 @@ class KafkaConnection(Connection):
                 self._deleted.add(name)
                 del self._identities[name]
             missing = names - found.keys()
-
-
-class KafkaCursor:
-    """See `Cursor`."""
-
-    def __init__(self, settings: ClientSettings, offsets: Offsets) -> None:
-        from confluent_kafka import Consumer
-
-        config = settings.for_reader(_READER) | _READER_ESSENTIALS
-        self._consumer: Any = new_client(Consumer, config)
-        self._next: Offsets = {}
-        self._failure: FlowlogError | None = None
-        self.add(offsets)
-
-    def add(self, offsets: Offsets) -> None:
-        from confluent_kafka import TopicPartition
-
-        self._next |= offsets
-        added = [TopicPartition(part.topic, part.number, at) for part, at in offsets.items()]
-        self._consumer.incremental_assign(added)
-
-    def poll(self, timeout_s: float) -> Batch:
-        if self._failure is not None:
-            raise self._failure
-        first = self._consumer.poll(timeout_s)  # `consume` would wait for a full batch.
-        if first is None:
-            return Batch()
-        records, ends = [], {}
-        for message in (first, *self._consumer.consume(BATCH_RECORDS, 0)):
-            if (error := message.error()) is None:
-                records.append(record := ReceivedRecord.of(message))
-                ends[record.topic, record.partition] = record.offset + 1
-            elif error.name() == "_PARTITION_EOF":
-                ends[message.topic(), message.partition()] = message.offset()
-            elif failure := self._failure_of(message, ends):
-                self._failure = failure  # The records before it are delivered first.
-                break
-        offsets = {Partition(*part): offset for part, offset in ends.items()}
-        self._next |= offsets
-        return Batch(records, offsets)
-
-    def close(self) -> None:
-        self._consumer.close()
-
-    def _failure_of(self, event: Any, ends: dict[tuple[str, int], int]) -> FlowlogError | None:
-        """None if librdkafka recovers by itself."""
-        error = event.error()
-        if error.name() == "_AUTO_OFFSET_RESET":
-            part = Partition(event.topic(), event.partition())
-            return overtaken_error(part, ends.get((part.topic, part.number), self._next[part]))
-        if error.fatal() or error.name() in _REFUSALS:
-            return reading_error(error, event.topic())
-        if error.name() != "GROUP_AUTHORIZATION_FAILED":  # It reads without its coordinator.
-            log.warning("%s", error.str(), extra=RARELY)
-        return None

@@ -1,4 +1,4 @@
-"""`Writer`: a producer that sends at once when it is idle, and in batches under load.
+"""`Writer`: sends at once when it is idle, and in batches under load, through librdkafka.
 
 Its thread hands all waiting records to librdkafka and flushes them. Records that arrive meanwhile form
 the next batch. A fixed `linger.ms` would delay a single record, or else split the batches.
@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from flowlog.base.background import new_future
 from flowlog.base.logs import RARELY
+from flowlog.client.cluster import check_bootstrap
 from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
 from flowlog.client.producing import ProducerLog
 from flowlog.client.records import OutgoingRecord
@@ -31,7 +32,7 @@ FLUSH_S: Final = 0.02
 IDLE_S: Final = 1.0
 CONNECT_S: Final = 0.5
 
-_SETTINGS: Final = {
+SETTINGS: Final = {
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # Keys go where Java clients and workers put them.
     "linger.ms": 20,  # The flush ends it.
@@ -86,8 +87,9 @@ class Writer:
     def _new_producer(self) -> Any:
         from confluent_kafka import KafkaException, Producer
 
+        check_bootstrap(self._settings)
         self._log = ProducerLog()
-        config = self._settings.librdkafka({**_SETTINGS, "logger": self._log})
+        config = self._settings.librdkafka({**SETTINGS, "logger": self._log})
         producer = new_client(Producer, config | _ESSENTIALS)
         with suppress(KafkaException):  # Otherwise the first record waits for the producer's id.
             for topic in 2 * [*self._topics[:1]]:
@@ -143,14 +145,7 @@ class Writer:
                 self._serve(self._producer.poll, CONNECT_S)  # Only a poll gives the reason.
             future.set_exception(self._error_of(error.args[0], topic))
         except BufferError:
-            future.set_exception(
-                ClientError(
-                    f"cannot write to {topic!r}: too many records wait for the broker",
-                    code=TIMED_OUT,
-                    hint="this record was not written; wait for the earlier ones",
-                    retriable=True,
-                )
-            )
+            future.set_exception(full_error(topic))
         except Exception as error:  # an argument of the wrong type, or a setting that is refused
             future.set_exception(error)
         else:
@@ -168,12 +163,23 @@ class Writer:
         if error.fatal() or error.name() in ("_FATAL", "_PURGE_QUEUE", "_PURGE_INFLIGHT"):
             error = self._fatal = self._log.fatal or self._fatal or error
         failure = writing_error(error, topic)
-        if failure.code != TIMED_OUT:
-            return failure
-        return ClientError(
-            f"cannot write to {topic!r}: no acknowledgement from {self._settings.bootstrap}",
-            code=TIMED_OUT,
-            hint="the record may have been written all the same. Is the broker running? To wait"
-            ' longer, raise settings={"delivery.timeout.ms": ...}',
-            retriable=True,
-        )
+        return timeout_error(topic, self._settings) if failure.code == TIMED_OUT else failure
+
+
+def full_error(topic: str) -> ClientError:
+    return ClientError(
+        f"cannot write to {topic!r}: too many records wait for the broker",
+        code=TIMED_OUT,
+        hint="this record was not written; wait for the earlier ones",
+        retriable=True,
+    )
+
+
+def timeout_error(topic: str, settings: ClientSettings) -> ClientError:
+    return ClientError(
+        f"cannot write to {topic!r}: no acknowledgement from {settings.bootstrap}",
+        code=TIMED_OUT,
+        hint="the record may have been written all the same. Is the broker running? To wait"
+        ' longer, raise settings={"delivery.timeout.ms": ...}',
+        retriable=True,
+    )

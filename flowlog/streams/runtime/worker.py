@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.logs import configure_logging
 from flowlog.base.text_files import data_path
-from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, ClientError, is_transient
+from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, UNSUPPORTED, ClientError, is_transient
 from flowlog.client.group_offsets import PartitionLag, group_lag
 from flowlog.client.permissions import grant_app_command
 from flowlog.client.resolving import resolve_settings
@@ -122,7 +122,8 @@ class Worker:
         settings = dataclasses.replace(
             settings.pinned(), on_refused_login=self._logins.note_refusal
         )
-        self._choice = choose_transport(settings, transport or os.environ.get("FLOWLOG_TRANSPORT"))
+        self._wanted = transport or os.environ.get("FLOWLOG_TRANSPORT")
+        self._choice = choose_transport(settings, self._wanted)
         self._transport: KafkaTransport = open_transport(settings, self._choice)
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
@@ -179,6 +180,7 @@ class Worker:
         clock = self._transport.clock
         give_up_s = clock.monotonic_s() + START_WAIT_S
         while True:
+            self._fall_back()
             try:
                 self._run_session(stop)
             except (CommitsLostError, DamagedStoreError) as error:
@@ -201,12 +203,27 @@ class Worker:
                 is_early = is_transient(error) and clock.monotonic_s() <= give_up_s
                 if error.code == AUTH_FAILED and self._logins.is_needed:
                     self._logins.note_refusal()
+                elif error.code == UNSUPPORTED and self._fall_back():
+                    pass
                 elif not (may_pass(error) if self._has_started else is_early):
                     raise
                 log.warning("%s: %s; starting again", self._name, error)
                 stop.wait(RESTART_PAUSE_S)
             if stop.is_set():
                 return
+
+    def _fall_back(self) -> bool:
+        """Change to librdkafka if the cluster or its data have turned out to need it."""
+        if not self._choice.is_direct:
+            return False
+        settings, is_transactional = (
+            self._transport.settings,
+            self._app.processing == "exactly_once",
+        )
+        self._choice = choose_transport(settings, self._wanted, is_transactional=is_transactional)
+        if not self._choice.is_direct:
+            self._transport = open_transport(settings, self._choice)
+        return not self._choice.is_direct
 
     def _run_session(self, stop: threading.Event) -> None:
         """Join the group and work, until `stop` is set or the worker has to start again."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import socket
 import struct
 import threading
 import time
@@ -12,10 +13,11 @@ from uuid import uuid4
 import pytest
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.direct.brokers import GROUP, TRANSACTION, CoordinatorOf
+from flowlog.client.direct.brokers import ANY, GROUP, TRANSACTION, CoordinatorOf
 from flowlog.client.direct.metadata import DOUBT_S, Leader, Metadata
 from flowlog.client.direct.settings import unsupported
-from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.errors import ClientError, is_transient, refusal
+from flowlog.client.remedies import has_remedy
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.wire import messages
@@ -206,3 +208,66 @@ def test_an_older_leader_is_believed_only_if_it_stays_or_the_topic_is_new():
 )
 def test_a_property_that_would_be_ignored_is_named(properties, name):
     assert unsupported(ClientSettings(properties=properties)) == name
+
+
+def test_a_silent_ip_address_does_not_hide_the_other_ones_of_its_host(server, connect, monkeypatch):
+    def resolve(host, port, *more, **options):
+        if host == "broker.test":
+            return [
+                (*row[:4], (ip, port))
+                for ip in ("silent", "127.0.0.1")
+                for row in real("127.0.0.1", port)
+            ]
+        return real(
+            "127.0.0.1", silent.getsockname()[1] if host == "silent" else port, *more, **options
+        )
+
+    real = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        brokers = connect(
+            ClientSettings(f"broker.test:{server.port}", {"socket.timeout.ms": "300000"})
+        )
+        brokers.wait_for_topics([], 60)
+    assert brokers.metadata_count == 1
+
+
+def test_the_table_has_a_remedy_for_what_the_java_client_retries():
+    of_other_requests = ("session", "election", "eligible", "preferred")
+    retried = {
+        one
+        for one in ErrorCode
+        if one.retriable and not any(w in one.name for w in of_other_requests)
+    }
+    own = {one for one in ErrorCode if has_remedy(refusal(one, "").code)}
+    assert (retried - own, own - retried) == (
+        {ErrorCode.corrupt_message},
+        {ErrorCode.operation_not_attempted},
+    )
+
+
+def test_a_lost_request_is_sent_again_only_if_that_is_safe(server):
+    responses = [HANG_UP, HANG_UP, Fetched(session_id=3)]
+    server.handlers[FETCH] = lambda _: responses.pop(0)
+    wire, asked = WireClient(server.settings()), (ANY, messages.fetch.FetchRequest(), (7, 12), "")
+    with pytest.raises(ClientError, match="closed the connection"):
+        wire.ask(*asked, is_repeatable=False)
+    assert wire.ask(*asked).session_id == 3
+
+
+def test_a_request_follows_a_coordinator_that_is_replaced_while_it_is_silent(new_server):
+    old, new = new_server(), new_server()
+    for server in old, new:
+        server.handlers[FIND_COORDINATOR] = lambda _: found
+    found = Found(node_id=1, host="127.0.0.1", port=old.port)
+
+    def fall_silent(_request):
+        found.node_id, found.port = 2, new.port
+        return SILENCE
+
+    old.handlers[FETCH], new.handlers[FETCH] = fall_silent, lambda _: Fetched(session_id=2)
+    wire = WireClient(ClientSettings(old.settings().bootstrap, timeout_s=60))
+    assert (
+        wire.ask(CoordinatorOf(GROUP, "g"), messages.fetch.FetchRequest(), (7, 12), "").session_id
+        == 2
+    )

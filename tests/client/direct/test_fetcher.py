@@ -314,3 +314,47 @@ def test_another_thread_ends_a_poll(log, read):
     reading.values_to(0)
     threading.Thread(target=reading.fetcher.wake).start()
     assert not reading.fetcher.poll(3600, limit=1).records
+
+
+def test_a_log_that_was_truncated_below_a_commit_is_noticed(server, read):
+    topic = ScriptedTopic(server)
+    [log] = topic.logs
+    log.write(b"kept")
+    log.epoch, server.topics = 1, [topic_row("t", topic.id, (1, 1))]
+    log.write(b"new", b"newer", b"newest")
+    reading = read({PART: 3})
+    reading.fetcher.expect_epoch(PART, 3, 0)
+    assert reading.values_to(4) == [b"new", b"newer", b"newest"]
+    assert reading.jumps == [Jump(PART, 3, 1, "truncated")]
+    assert [reading.fetcher.epoch_before(PART, offset) for offset in (1, 4, 5)] == [-1, 1, -1]
+
+
+@pytest.mark.parametrize(
+    "fault", [HANG_UP, SILENCE, ErrorCode.offset_out_of_range], ids=["closed", "silent", "error"]
+)
+def test_a_follower_does_not_decide_where_a_log_ends_and_may_fail(server, new_server, read, fault):
+    follower = new_server()
+    topic, copy = ScriptedTopic(server), ScriptedTopic(follower)
+    copy.id, follower.topics = topic.id, server.topics
+    server.nodes = follower.nodes = {1: server, 2: follower}
+
+    def redirect(request):
+        response = topic.fetch(request)
+        [row] = response.responses[0].partitions
+        if request.rack_id:
+            row.records, row.preferred_read_replica = b"", 2
+        return response
+
+    server.handlers[FETCH] = redirect
+    copy.logs[0].write(b"a")
+    topic.logs[0].write(b"a")
+    topic.logs[0].write(b"b")
+    reading = read({PART: 0}, {"client.rack": "west"})
+    reading.until(lambda: reading.records)
+    assert reading.ends.get(PART) != 1
+    assert reading.fetcher.seen_ends([PART]) == {PART: 2}
+    if isinstance(fault, ErrorCode):
+        copy.logs[0].error = fault
+    else:
+        follower.handlers[FETCH] = lambda _: fault
+    assert (reading.values_to(2), reading.jumps) == ([b"a", b"b"], [])

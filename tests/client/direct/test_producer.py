@@ -6,16 +6,20 @@ import random
 import threading
 import time
 from collections import defaultdict, deque
+from contextlib import closing
 from uuid import uuid4
 
 import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.direct import producer as module
+from flowlog.client.direct.brokers import Brokers
 from flowlog.client.direct.producer import DeliveryError, Producer
+from flowlog.client.records import OutgoingRecord
 from flowlog.records.batch import HEADER_BYTES, SEQUENCE_MAX, RecordBatchView, add_to_sequence
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
+from flowlog.streams.connection.direct_writer import DirectWriter
 from flowlog.wire import messages
 from tests.client.direct.scripted import DEADLINE_S, HANG_UP, PRODUCE, SILENCE, topic_row
 
@@ -72,7 +76,7 @@ class Leaders:
         if self.leaders[row.index][0] != node:
             return ErrorCode.not_leader_or_follower
         batch = RecordBatchView(row.records)
-        recent = self._recent[row.index, batch.producer_id]
+        recent = self._recent[row.index, batch.producer_id, batch.producer_epoch]
         numbers = batch.base_sequence, add_to_sequence(batch.base_sequence, batch.record_count)
         if numbers not in recent:
             if recent and recent[-1][1] != numbers[0]:
@@ -205,3 +209,41 @@ def test_a_topic_that_stays_missing_fails_its_batches(cluster, open_producer):
     with pytest.raises(DeliveryError) as caught:
         flush(producer)
     assert caught.value.code == "TOPIC_NOT_FOUND"
+
+
+def test_a_leader_may_wait_for_its_followers_for_longer_than_other_requests_may_take(cluster):
+    arrivals = []
+    cluster.before = lambda node: arrivals.append(node) or time.sleep(1)
+    with closing(Brokers(cluster.servers[1].settings(), timeout_s=0.5)) as brokers:
+        producer = Producer(brokers)
+        producer.add("t", body(0, b"a"))
+        flush(producer)
+    assert arrivals == [1]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_writer_reports_each_record_and_goes_on_after_those_that_fail(cluster, seed):
+    faults, draw = random.Random(seed), random.Random(-seed)
+    refusals = [HANG_UP, ErrorCode.message_too_large, ErrorCode.unknown_producer_id]
+
+    def before(_node):
+        if faults.random() < 0.05:
+            cluster.move(faults.randrange(2))
+        return faults.choice(refusals) if faults.random() < 0.3 else None
+
+    cluster.before, sent = before, []
+    quick = {"reconnect.backoff.ms": 1, "reconnect.backoff.max.ms": 2, "batch.size": 100}
+    with closing(DirectWriter(cluster.servers[1].settings(quick))) as writer:
+        for number in range(300):
+            value = b"%d" % number
+            sent.append((value, writer.write("t", OutgoingRecord(value, value))))
+            if draw.random() < 0.1:
+                sent[-1][1].exception(DEADLINE_S)
+    written = defaultdict(list)
+    for value, future in sent:
+        if future.exception(0) is None:
+            written[future.result().partition].append(value)
+        else:
+            assert future.exception().code in ("RECORD_TOO_LARGE", "UNKNOWN_PRODUCER_ID")
+    assert cluster.values == written
+    assert 100 < sum(map(len, written.values())) < 300

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from flowlog.client.direct.settings import unsupported
+from flowlog.client.pin import OLD_BROKER
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import TRANSPORTS
 from flowlog.errors import ConfigError
@@ -25,8 +26,11 @@ class Choice:
         return f"librdkafka ({self.reason})" if self.reason else "the direct transport"
 
 
-def choose_transport(settings: ClientSettings, wanted: str | None) -> Choice:
-    """`wanted` is one of `TRANSPORTS`, or None for "auto".
+def choose_transport(
+    settings: ClientSettings, wanted: str | None, *, is_transactional: bool = False
+) -> Choice:
+    """`wanted` is one of `TRANSPORTS`, or None for "auto". It asks nothing of the cluster, but
+    heeds what the clients of pinned settings have found there.
 
     Raises:
         ConfigError: it is none of these, or it is "direct" and that cannot be used.
@@ -39,6 +43,13 @@ def choose_transport(settings: ClientSettings, wanted: str | None) -> Choice:
     reason = native.why_missing
     if not reason and (name := unsupported(settings)):
         reason = f"the direct transport does not support this {name}"
+    if not reason and settings.pin is not None:
+        reason = settings.pin.obstacle
+        if reason == OLD_BROKER and is_transactional:
+            raise ConfigError(
+                f"{reason}, so it cannot refuse the commit of a worker that was replaced",
+                hint='upgrade it, or declare the app with processing="at_least_once"',
+            )
     if reason and wanted == "direct":
         raise ConfigError(f"transport is direct, but {reason}", hint="leave the option out")
     return Choice(reason)

@@ -25,11 +25,16 @@ from flowlog.client.direct.groups.member import (
     Revoke,
     Stall,
 )
-from flowlog.client.errors import ClientError
+from flowlog.client.direct.offset_commit import OffsetEntry
+from flowlog.client.errors import UNSUPPORTED, ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.group_input import ClusterInput
-from flowlog.streams.runtime.kafka.group_protocol import CLASSIC_SETTINGS, GroupProtocol
+from flowlog.streams.runtime.kafka.group_protocol import (
+    CLASSIC_SETTINGS,
+    GroupProtocol,
+    protocol_lost,
+)
 from flowlog.streams.runtime.kafka.leader_watch import CUT_OFF, SILENT_S, WARN_S
 from flowlog.streams.runtime.kafka.sender import SILENT_BROKER_MS
 from flowlog.streams.runtime.ports import (
@@ -73,6 +78,8 @@ class DirectInput(ClusterInput):
         brokers = self._fetcher.brokers
         self._coordinator = Coordinator(brokers, self._group, brokers.pump)
         self._member = self._new_member(cluster)
+        self._commits: dict[TopicPart, OffsetEntry] = {}
+        """The last one that was read or made for each partition."""
         self._idle_stall_count = 0
         self._is_closed = False
 
@@ -90,7 +97,16 @@ class DirectInput(ClusterInput):
         end_s = time.monotonic() + timeout_s
         while True:
             self._member.note_alive()
-            self._member.apply_changes(self._apply)
+            if (
+                obstacle := self._fetcher.brokers.pin.obstacle
+            ):  # Any client of the worker may find it.
+                raise ClientError(obstacle, code=UNSUPPORTED)
+            try:
+                self._member.apply_changes(self._apply)
+            except ClientError as error:
+                if self.is_incremental and error.code in ("UNSUPPORTED_ASSIGNOR", UNSUPPORTED):
+                    raise protocol_lost(error) from None
+                raise
             polled = self._fetch(max(0.0, end_s - time.monotonic()), limit)
             if polled.batches or polled.ends or not self._member.has_changes:
                 return polled
@@ -126,10 +142,20 @@ class DirectInput(ClusterInput):
         if not parts:
             return []
         found = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
+        self._commits.update((one[:2], one) for one in found)
         return [
             Committed(*one[:4]) if one.offset >= 0 else Committed(*one[:2], OFFSET_UNKNOWN, None)
             for one in found
         ]
+
+    def entry_for(self, commit: Committed) -> OffsetEntry:
+        """The commit with the leader epoch of the last record that it covers."""
+        part = commit.topic, commit.partition
+        last, epoch = self._commits.get(part), self._fetcher.epoch_before(part, commit.offset)
+        if epoch < 0 and last is not None and last.offset == commit.offset:
+            epoch = last.leader_epoch
+        self._commits[part] = OffsetEntry(*part, commit.offset, commit.metadata, epoch)
+        return self._commits[part]
 
     def member_id(self) -> str:
         identity = self._member.identity
@@ -178,6 +204,8 @@ class DirectInput(ClusterInput):
         )
 
     def _fetch(self, timeout_s: float, limit: int) -> Polled:
+        if not (limit := self.ration.allow(limit, timeout_s)):
+            return Polled()
         try:
             fetched = self._fetcher.poll(timeout_s, limit=limit)
         except ClientError as error:
@@ -188,6 +216,7 @@ class DirectInput(ClusterInput):
             log.warning("%s", problem, extra=RARELY)
         if fetched.jumps:
             self._report_jumps(fetched.jumps)
+        self.ration.count += sum(map(len, fetched.records.values()))
         return Polled(fetched.records, fetched.ends)
 
     def _report_jumps(self, jumps: Sequence[Jump]) -> None:
@@ -223,6 +252,9 @@ class DirectInput(ClusterInput):
 
     def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
         self._fetcher.assign({p: self._start_offset(p, offset) for p, offset in offsets.items()})
+        for part in offsets.keys() & self._commits.keys():
+            commit = self._commits[part]
+            self._fetcher.expect_epoch(part, commit.offset, commit.leader_epoch)
 
     def _check_stall(self, stall: Stall) -> None:
         """The same call would run again, and the worker would be dropped for ever."""

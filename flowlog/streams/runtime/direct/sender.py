@@ -2,7 +2,7 @@
 
 It keeps the promises of `kafka/sender.py`, and raises its errors. The task thread does the I/O
 within its calls. Only while it stays away, as in a slow step or an idle poll, a thread sends the
-rows that have lingered.
+rows that have lingered, and keeps the metadata fresh.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.brokers import Brokers
-from flowlog.client.direct.offset_commit import Membership, OffsetEntry, Offsets, commit_offsets
+from flowlog.client.direct.offset_commit import Membership, Offsets, commit_offsets
 from flowlog.client.direct.producer import DeliveryError, Producer, missing_partition
 from flowlog.client.direct.transaction import CommitInDoubtError, TransactionalProducer
 from flowlog.client.errors import (
@@ -35,6 +35,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.kafka import sender as shared
 from flowlog.streams.runtime.kafka.commit_throttle import CommitThrottle
+from flowlog.streams.runtime.kafka.quota_ration import QuotaRation
 from flowlog.streams.runtime.kafka.topic_limits import KnownLimits
 from flowlog.streams.runtime.ports import (
     CommitRefusedError,
@@ -57,6 +58,7 @@ ABORT_WAIT_S: Final = 5.0
 CLOSE_WAIT_S: Final = 1.0
 _TICKS_S: Final = (0.005, 0.05)
 """The least and the most time between two looks of the thread."""
+_IDLE_WAIT_S: Final = 5.0
 _RETRY_PAUSE_S: Final = 0.1
 _STALE: Final = {"ILLEGAL_GENERATION", "STALE_MEMBER_EPOCH", "FENCED_MEMBER_EPOCH"}
 _LOST: Final = shared.LOST | _STALE | {GROUP_NOT_FOUND}
@@ -90,10 +92,9 @@ class DirectSender:
     ) -> None:
         settings = self._settings = producer.brokers.settings
         self._producer, self._is_stopping = producer, is_stopping
-        linger_ms = settings.number("queue.buffering.max.ms", linger_ms)
         self._linger_s = settings.number("linger.ms", linger_ms) / 1000
         self._queue_bytes = settings.number("queue.buffering.max.kbytes", QUEUE_KBYTES) << 10
-        self._throttle = CommitThrottle()
+        self._throttle, self._ration = CommitThrottle(), QuotaRation()
         self._limits = KnownLimits(Cluster(settings))
         self._topics: dict[str, TopicBatches] = {}
         self._kept_bytes = 0
@@ -103,6 +104,7 @@ class DirectSender:
         self._handed_over_s = self._pumped_s = -inf
         self._failure: Exception | None = None
         """It is raised again and again, until `roll_back`."""
+        self._idle_wait_s = _IDLE_WAIT_S
         self._lock = threading.Lock()
         self._has_work, self._is_closed = threading.Event(), threading.Event()
         self._thread: threading.Thread | None = None
@@ -215,7 +217,10 @@ class DirectSender:
 
     def _run(self) -> None:
         tick_s = min(max(self._linger_s, _TICKS_S[0]), _TICKS_S[1])
-        while self._has_work.wait() and not self._is_closed.wait(tick_s):
+        while True:
+            self._has_work.wait(self._idle_wait_s)
+            if self._is_closed.wait(tick_s):
+                return
             if time.monotonic() >= self._pumped_s + tick_s and self._lock.acquire(blocking=False):
                 try:
                     self._stand_in()
@@ -230,6 +235,11 @@ class DirectSender:
             self._advance()
             if not (self._kept_bytes or self._producer.size_bytes):
                 self._has_work.clear()
+                brokers = self._producer.brokers
+                if brokers.is_looking or brokers.deadline_s() <= time.monotonic():
+                    self._producer.pump()
+                wait_s = 0.0 if brokers.is_looking else brokers.deadline_s() - time.monotonic()
+                self._idle_wait_s = min(max(_TICKS_S[1], wait_s), _IDLE_WAIT_S)
 
     # Commits
 
@@ -252,7 +262,8 @@ class DirectSender:
                 raised.append(error)
                 return True
 
-        rows = [OffsetEntry(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
+        rows = [member.entry_for(one) for one in offsets]
+        self._ration = getattr(member, "ration", self._ration)
         with self._lock:
             try:
                 self._begin()
@@ -393,7 +404,7 @@ class DirectTransactionalSender(DirectSender):
 
     def __init__(self, settings: ClientSettings, app: str, is_stopping: Callable[[], bool]) -> None:
         self.transactional_id = shared.new_transactional_id(app)
-        self._expiring_s = inf
+        self._begun_s, self._timeout_s = inf, shared.transaction_timeout_ms(settings) / 1000
         producer = _transactional_producer(settings, self.transactional_id)
         try:
             super().__init__(producer, is_stopping, linger_ms=shared.TRANSACTION_LINGER_MS)
@@ -414,7 +425,7 @@ class DirectTransactionalSender(DirectSender):
             self._replace_producer()
 
     def is_expiring(self) -> bool:
-        return time.monotonic() > self._expiring_s
+        return time.monotonic() > self._begun_s + self._timeout_s / 2
 
     def _replace_producer(self) -> None:
         if not self._producer.is_initialized:
@@ -423,10 +434,15 @@ class DirectTransactionalSender(DirectSender):
 
     def _begin(self) -> None:
         super()._begin()
-        if self._expiring_s == inf:
+        if self._begun_s == inf:
             self._replace_producer()
-            timeout_s = shared.transaction_timeout_ms(self._settings) / 1000
-            self._expiring_s = time.monotonic() + timeout_s / 2
+            self._begun_s = time.monotonic()
+
+    def _end(self) -> None:
+        begun_s, self._begun_s = self._begun_s, inf
+        was_throttled = self._producer.brokers.was_throttled(begun_s)
+        used_share = (time.monotonic() - begun_s) / self._timeout_s
+        self._ration.note_transaction(used_share, was_throttled=was_throttled)
 
     def _next_due_s(self) -> float:
         return time.monotonic() + self._linger_s
@@ -443,14 +459,14 @@ class DirectTransactionalSender(DirectSender):
             self._failure = CommitRefusedError(str(error))
             self._note_refusal(error)
             raise self._failure from None
-        self._expiring_s = inf
+        self._end()
         return True
 
     def _send_offsets(self, offsets: Offsets, membership: Membership, give_up: GiveUp) -> bool:
         return self._producer.send_offsets(offsets, membership, give_up)
 
     def _abort(self, wait_s: float) -> None:
-        self._expiring_s = inf
+        self._end()
         if self._producer.is_open:
             with suppress(FlowlogError):  # The next transaction tries again.
                 _initialize(self._producer, _until(wait_s))
@@ -461,7 +477,7 @@ def _connect(settings: ClientSettings) -> Brokers:
 
 
 def _delivery_timeout_s(settings: ClientSettings, longest_s: float) -> float:
-    timeout_ms = settings.number("delivery.timeout.ms", settings.number("message.timeout.ms", 0))
+    timeout_ms = settings.number("delivery.timeout.ms", 0)
     return min(timeout_ms / 1000 or inf, longest_s)
 
 

@@ -16,6 +16,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .abandoned_commits import end_abandoned_commits
 from .group_protocol import GroupProtocol, is_waiting_for
+from .quota_ration import QuotaRation
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -38,6 +39,8 @@ class ClusterInput:
         interval_ms = cluster.settings.number("max.poll.interval.ms", POLL_INTERVAL_MS)
         self.poll_interval_s = interval_ms / 1000
         self._committed_timeout_s = COMMITTED_TIMEOUT_S
+        self.ration = QuotaRation()
+        """The sender that commits for this member adjusts it."""
         self._stop = stop
         self._group = topology.app
         self._quick_cluster = cluster.quick()

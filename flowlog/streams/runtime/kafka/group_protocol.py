@@ -13,12 +13,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from enum import Enum
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
-from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
+from flowlog.client.direct.brokers import GROUP
+from flowlog.client.errors import NOT_ALLOWED, UNSUPPORTED, ClientError, is_transient
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
@@ -82,8 +84,13 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
     requested = properties.get("group.protocol", "")
     if requested == GroupProtocol.CLASSIC.value:
         return GroupProtocol.CLASSIC
-    broker = _broker_settings(cluster)
-    if _has_group_setting(cluster, topology.app) if broker is None else _has_assignor(broker):
+    numbers = _coordinator_first(cluster, topology.app)
+    broker = _broker_settings(cluster, numbers)
+    if (
+        _has_group_setting(cluster, topology.app, numbers[0])
+        if broker is None
+        else _has_assignor(broker)
+    ):
         _set_up(cluster, topology, broker)
         return GroupProtocol.CONSUMER
     if requested:
@@ -92,6 +99,12 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
             hint="leave the setting out",
         )
     return GroupProtocol.CLASSIC
+
+
+def protocol_lost(reason: object) -> ClientError:
+    """The error after which a worker chooses again: its group has moved to another kind of broker."""
+    text = f"the group's coordinator lacks the {ASSIGNOR} assignor ({reason})"
+    return ClientError(text, code=UNSUPPORTED, retriable=True)
 
 
 def is_waiting_for(cluster: Cluster, group: str, member_id: str) -> bool:
@@ -104,15 +117,25 @@ def is_waiting_for(cluster: Cluster, group: str, member_id: str) -> bool:
     return found.state != "stable" or all(one.member_id != member_id for one in found.members)
 
 
+def _coordinator_first(cluster: Cluster, group: str) -> list[int]:
+    """The brokers to ask. A cluster may mix flowlog's with Apache Kafka's."""
+    numbers = sorted(row.node_id for row in cluster.wire.metadata(()).brokers)
+    if len(numbers) > 1:
+        with suppress(ClientError, ConfigError):  # Joining the group reports the reason.
+            coordinator = cluster.coordinator_id(GROUP, group)
+            numbers.sort(key=lambda number: number != coordinator)
+    return numbers
+
+
 def _has_assignor(broker: Mapping[str, str]) -> bool:
     assignors = broker.get("group.consumer.assignors", "").split(",")
     return ASSIGNOR in assignors and broker.get("group.consumer.migration.policy") in _UPGRADING
 
 
-def _has_group_setting(cluster: Cluster, group: str) -> bool:
+def _has_group_setting(cluster: Cluster, group: str, node: int) -> bool:
     """Whether the assignor's setting exists. That takes no permission beyond the app's own group."""
     try:
-        found = describe_settings(cluster, ResourceKind.GROUP, group)
+        found = describe_settings(cluster, ResourceKind.GROUP, group, node=node)
     except ClientError as error:
         if error.code == NOT_ALLOWED:
             log.warning(
@@ -126,9 +149,8 @@ def _has_group_setting(cluster: Cluster, group: str) -> bool:
     return any(setting.name == _TOGETHER for setting in found)
 
 
-def _broker_settings(cluster: Cluster) -> dict[str, str] | None:
+def _broker_settings(cluster: Cluster, numbers: list[int]) -> dict[str, str] | None:
     """The settings of the first broker that responds; empty if it has none to show, None if ACLs deny it."""
-    numbers = sorted(cluster.metadata().brokers)
     for number in numbers:
         try:
             found = describe_settings(cluster, ResourceKind.BROKER, str(number))

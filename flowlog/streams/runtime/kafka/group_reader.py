@@ -7,6 +7,7 @@ so that a task gets all of its inputs. Offsets and metadata are committed by the
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -14,7 +15,7 @@ from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
+from flowlog.client.cluster import Cluster, check_bootstrap
 from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import (
     NOT_ALLOWED,
@@ -34,7 +35,7 @@ from flowlog.streams.runtime.ports import (
 from flowlog.streams.topology.topology import Topology
 
 from .group_input import POLL_INTERVAL_MS, ClusterInput
-from .group_protocol import GroupProtocol
+from .group_protocol import GroupProtocol, protocol_lost
 from .leader_watch import LeaderWatch
 from .sender import SILENT_BROKER_MS
 from .watched_consumer import WatchedConsumer
@@ -44,6 +45,8 @@ log: Final = logging.getLogger("flowlog.streams.group")
 GIVE_BACK_S: Final = 10.0
 _NOT_FETCHING: Final = ("_STATE", "_PREV_IN_PROGRESS")
 """librdkafka's seek errors for a partition not yet fetched; it will start at its first offset."""
+_NO_ASSIGNOR: Final = re.compile("Fatal.*(assignor|not supported)", re.IGNORECASE)
+"""Only the text of a fatal error has its cause."""
 _SETTINGS: Final = {
     "socket.timeout.ms": SILENT_BROKER_MS,
     "enable.auto.commit": False,
@@ -80,6 +83,7 @@ class GroupReader(ClusterInput):
         self.last_error_s = -inf
         self._log = ConsumerLog()
         own = {"group.id": self._group, "error_cb": self._note_error, "logger": self._log}
+        check_bootstrap(cluster.settings)
         consumer = new_client(Consumer, protocol.librdkafka(cluster.settings, {**_SETTINGS, **own}))
         self.consumer = WatchedConsumer(consumer, group_wait_s=self.poll_interval_s)
         self._leaders = LeaderWatch(cluster)
@@ -97,6 +101,8 @@ class GroupReader(ClusterInput):
         Raises:
             ClientError: the client has failed.
         """
+        if not (limit := self.ration.allow(limit, timeout_s)):
+            return Polled()
         first = self.consumer.poll(timeout_s)
         self._raise_callback_error()
         if not self._member_id and self._topics:  # a member without partitions has an id too
@@ -105,6 +111,7 @@ class GroupReader(ClusterInput):
         self._raise_callback_error()
         if skipped := self._log.take_skipped():
             self._report_skipped(skipped)
+        self.ration.count += len(messages)
         return self._split(messages)
 
     def keep_alive(self) -> None:
@@ -256,6 +263,8 @@ class GroupReader(ClusterInput):
             )
         elif code_of(error) == NOT_ALLOWED:
             raise reading_error(error, message.topic(), self._group)
+        elif self.is_incremental and _NO_ASSIGNOR.search(error.str()):
+            raise protocol_lost(error.str())
         elif error.fatal():
             raise client_error(error, "read")
         else:

@@ -8,6 +8,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
+from flowlog.client.cluster import check_bootstrap
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of
 from flowlog.client.permissions import Permission
 from flowlog.client.settings import ClientSettings, new_client
@@ -34,6 +35,7 @@ class KafkaPartitionReader:
     def __init__(self, settings: ClientSettings, *, is_strict: bool) -> None:
         from confluent_kafka import Consumer
 
+        check_bootstrap(settings)
         self._consumer = WatchedConsumer(new_client(Consumer, settings.for_reader(_SETTINGS)))
         self._is_strict = is_strict
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -18,7 +19,7 @@ from threading import Thread
 from typing import Any, Final
 from uuid import uuid4
 
-from flowlog.client.cluster import Cluster
+from flowlog.client.cluster import Cluster, check_bootstrap
 from flowlog.client.errors import (
     CANNOT_CONNECT,
     NOT_ALLOWED,
@@ -43,6 +44,7 @@ from flowlog.streams.state.entry import ChangelogRow
 
 from .address_watch import AddressWatch
 from .commit_throttle import CommitThrottle
+from .quota_ration import QuotaRation
 from .topic_limits import KnownLimits
 
 log: Final = logging.getLogger("flowlog.streams.commit")
@@ -236,6 +238,7 @@ class KafkaSender:
             "batch.size": self._limits.batch_bytes(BATCH_BYTES),
             "message.timeout.ms": 0,
         }
+        check_bootstrap(self._settings)
         return new_client(Producer, self._settings.librdkafka(own))
 
     def _begin(self) -> None:
@@ -406,12 +409,14 @@ class TransactionalSender(KafkaSender):
         """
         self.transactional_id = fixed_id or new_transactional_id(app)
         self._is_open = False
-        self._expiring_s = 0.0
+        self._begun_s, self._timeout_s = 0.0, transaction_timeout_ms(settings) / 1000
+        self._ration, self._throttles = QuotaRation(), deque[Any](maxlen=1)
         self._is_stopping = is_stopping
         self._addresses = AddressWatch(settings)
         super().__init__(settings)
 
     def commit(self, offsets: Sequence[Committed], member: Any, give_up: GiveUp) -> bool:
+        self._ration = getattr(member, "ration", self._ration)
         self._begin()
         if not self._flush(give_up):
             return False
@@ -419,8 +424,13 @@ class TransactionalSender(KafkaSender):
             return False
         if not self._call(lambda: self._producer.commit_transaction(_CALL_S), give_up):
             return False
-        self._is_open = False
+        self._end()
         return True
+
+    def _end(self) -> None:
+        self._is_open, used_share = False, (time.monotonic() - self._begun_s) / self._timeout_s
+        self._ration.note_transaction(used_share, was_throttled=bool(self._throttles))
+        self._throttles.clear()
 
     def _send_offsets(self, offsets: Sequence[Committed], member: Any) -> None:
         """Add the offsets to the transaction, in a thread that can be abandoned.
@@ -457,13 +467,13 @@ class TransactionalSender(KafkaSender):
 
     def roll_back(self) -> None:
         if self._is_open:
-            self._is_open = False
+            self._end()
             if not self._is_broken:
                 self._abort()
         self._forget_errors()
 
     def is_expiring(self) -> bool:
-        return self._is_open and time.monotonic() > self._expiring_s
+        return self._is_open and time.monotonic() > self._begun_s + self._timeout_s / 2
 
     def _abort(self) -> None:
         from confluent_kafka import KafkaException
@@ -482,7 +492,10 @@ class TransactionalSender(KafkaSender):
         super().close()
 
     def _make_producer(self) -> Any:
-        own = {"batch.size": self._limits.batch_bytes(BATCH_BYTES)}
+        own = {
+            "batch.size": self._limits.batch_bytes(BATCH_BYTES),
+            "throttle_cb": self._throttles.append,
+        }
         return _transactional_producer(
             self._settings, self.transactional_id, own, should_give_up=self._is_stopping
         )
@@ -499,7 +512,7 @@ class TransactionalSender(KafkaSender):
             self._is_broken = True
             raise CommitRefusedError(error.args[0].str()) from None
         self._is_open = True
-        self._expiring_s = time.monotonic() + transaction_timeout_ms(self._settings) / 1000 / 2
+        self._begun_s = time.monotonic()
 
     def _call(self, call: Callable[[], None], give_up: GiveUp) -> bool:
         """Call until it succeeds; False if `give_up` ended it.
@@ -580,6 +593,7 @@ def _transactional_producer(
         "linger.ms": TRANSACTION_LINGER_MS,
         **own,
     }
+    check_bootstrap(settings)
     producer = new_client(Producer, settings.librdkafka(own))
     deadline_s = time.monotonic() + START_WAIT_S
     while True:

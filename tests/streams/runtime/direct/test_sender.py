@@ -17,6 +17,7 @@ from confluent_kafka.admin import NewPartitions
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.direct.offset_commit import OffsetEntry
 from flowlog.client.direct.producer import PRODUCE
 from flowlog.client.direct.transaction import CommitInDoubtError
 from flowlog.client.errors import ClientError, is_transient
@@ -71,6 +72,9 @@ class Site:
         self.membership = self.newest = None
         with closing(WireClient(self.cluster.settings)) as wire:
             wait_until(lambda: self._join(wire), what="joined")
+
+    def entry_for(self, commit):
+        return OffsetEntry(commit.topic, commit.partition, commit.offset, commit.metadata)
 
     def _join(self, wire):
         [address], member_id = self.cluster.settings.addresses(), uuid4().hex

@@ -1,0 +1,43 @@
+"""Keeps a worker's transactions small enough to pass through a quota before they time out."""
+
+from __future__ import annotations
+
+import logging
+import time
+from math import inf
+from typing import Final
+
+from flowlog.client.direct.producer import THROTTLED
+
+log: Final = logging.getLogger("flowlog.streams.commit")
+
+RENEW_S: Final = 2.0
+"""Records that wait in a join lead to no commit, so a ration is also renewed after this time."""
+
+
+class QuotaRation:
+    """How many records the input hands out between two commits: any number, until a quota bites."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        """Those of the current ration. The input adds to it."""
+        self._limit, self._renew_s = inf, 0.0
+
+    def allow(self, wanted: int, timeout_s: float) -> int:
+        """How many a poll may return. If none, it has waited for `timeout_s` in place of the poll."""
+        if self.count < self._limit:
+            self._renew_s = time.monotonic() + RENEW_S
+        elif time.monotonic() >= self._renew_s:
+            self.count = 0
+        else:
+            time.sleep(timeout_s)
+        return int(max(0, min(wanted, self._limit - self.count)))
+
+    def note_transaction(self, used_share: float, *, was_throttled: bool) -> None:
+        """A transaction has ended, either way, after this share of its timeout."""
+        if was_throttled and used_share > 0.5 and self.count:
+            self._limit = max(1, self.count // 8)
+            log.warning("%s; the next transactions take %d records", THROTTLED, self._limit)
+        elif self.count >= self._limit and (used_share < 0.1 or not was_throttled):
+            self._limit *= 2
+        self.count = 0
