@@ -50,7 +50,7 @@ def list_share_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
     request = messages.list_groups.ListGroupsRequest(types_filter=(SHARE,))
 
     def ask() -> list[GroupSummary]:
-        requests = dict.fromkeys(cluster.metadata().brokers, request)
+        requests = dict.fromkeys(cluster.known_addresses(), request)
         found = cluster.wire.call_each(requests, (5, 5), checking("list share groups")).items()
         # A broker that lacks this version is older than share groups.
         served = {node: one for node, one in found if getattr(one, "code", "") != UNSUPPORTED}

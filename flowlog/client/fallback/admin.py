@@ -26,6 +26,7 @@ from flowlog.client.errors import (
 )
 from flowlog.client.mismatch import find_mismatch, probe
 from flowlog.client.permissions import Permission, for_user
+from flowlog.client.pin import OLD_BROKER
 from flowlog.client.settings import Address, ClientSettings, new_client
 from flowlog.client.wire_client import WireClient
 
@@ -45,13 +46,18 @@ class FallbackClient(WireClient):
 
     def __init__(self, settings: ClientSettings, **options: Any) -> None:
         super().__init__(settings, **options)
-        self.is_direct = may_administer(settings)
+        self._may_route = may_administer(settings)
         self._admin: Any = None
         self._replaced: list[tuple[float, Any]] = []
         """Earlier clients, and when each was replaced. A destroyed one never completes its futures."""
         self._replacing = threading.Lock()
         self._reported: list[Any] = []
         self._consumer_of = lru_cache(4)(partial(_offset_reader, settings))
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the router goes first."""
+        return self._may_route and self.pin.obstacle != OLD_BROKER
 
     def ask(
         self,

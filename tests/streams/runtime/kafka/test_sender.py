@@ -16,6 +16,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
 from flowlog.streams.runtime.kafka import sender as module
 from flowlog.streams.runtime.kafka import topic_limits
+from flowlog.streams.runtime.kafka.quota_ration import QuotaRation
 from flowlog.streams.runtime.kafka.sender import (
     CommitRefusedError,
     KafkaSender,
@@ -45,7 +46,10 @@ def failure(name: str, **flags: bool) -> KafkaException:
 def client(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Producer, reader and `time` in one mock, which records the order of all calls."""
     client = Mock(
-        membership="member", time_ns=lambda: NOW_MS * 10**6, monotonic=count(0, 10).__next__
+        ration=QuotaRation(),
+        membership="member",
+        time_ns=lambda: NOW_MS * 10**6,
+        monotonic=count(0, 10).__next__,
     )
     client.create.return_value = client
     client.flush.return_value = 0
