@@ -169,7 +169,7 @@ class Fetching:
         if number in topic.leaders:
             if cursor.committed_epoch >= 0 and leader is not None:
                 if cursor.committed_epoch <= leader.epoch:  # Else the commit came from another log.
-                    cursor.epoch_starts[cursor.committed_epoch] = cursor.position - 1
+                    cursor.epoch_starts[cursor.committed_epoch] = cursor.position
                 cursor.committed_epoch = NO_EPOCH
             cursor.missing_s = inf
             if cursor.topic_id is None:
