@@ -9,7 +9,8 @@ import os
 import time
 import weakref
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar
@@ -249,7 +250,7 @@ class WireClient:
         try:
             brokers = idle.pop()
         except IndexError:
-            brokers = Brokers(self.settings, timeout_s=self.settings.timeout_s, logs_errors=False)
+            brokers = _new_router(self.settings)
         try:
             brokers.pump()  # It notices the connections that were closed meanwhile.
             brokers.failures.clear()
@@ -260,6 +261,8 @@ class WireClient:
                 self.settings = self._given.pinned()  # Unless it shares a pin, it starts anew.
                 self.close()
             raise
+        brokers.last_error = None  # Its traceback would keep this client from being dropped.
+        brokers.failures.clear()
         if len(idle) < _IDLE_MAX:
             idle.append(brokers)
         else:
@@ -338,12 +341,21 @@ def without_errors(outcomes: dict[K, Any]) -> dict[K, Any]:
     return outcomes
 
 
+def _new_router(settings: ClientSettings) -> Brokers:
+    """Its time limit is the caller's, and its errors go only to the caller."""
+    properties = {
+        name: one for name, one in settings.properties.items() if name != "socket.timeout.ms"
+    }
+    settings = replace(settings, properties=properties, on_refused_login=None)
+    return Brokers(settings, timeout_s=settings.timeout_s, logs_errors=False)
+
+
 def _has_error(outcome: Any) -> bool:
     is_error = isinstance(outcome, ClientError)
     return is_error or any(row.error_code for topic in outcome.topics for row in topic.partitions)
 
 
 def _close_all(idle: dict[int, list[Brokers]]) -> None:
-    own = idle.get(os.getpid(), [])
-    while own:
-        own.pop().close()
+    with suppress(LookupError):  # Another thread may take the last one.
+        while True:
+            idle[os.getpid()].pop().close()

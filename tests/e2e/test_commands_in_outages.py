@@ -9,6 +9,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -38,10 +39,11 @@ def test_reads_and_writes_go_on_with_the_new_leader(tmp_path: Path) -> None:
         settings = ClientSettings(bootstrap=brokers.brokers[2].bootstrap)
         admin = AdminClient({"bootstrap.servers": settings.bootstrap})
         admin.create_topics([NewTopic("in", 1, replica_assignment=[[1, 2, 3]])])["in"].result(30)
-        patient, impatient = Cluster(settings, retries_timeouts=True), Cluster(settings)
-        for cluster in patient, impatient:
-            with_new_topic(cluster, partial(cluster.partitions_of, "in"))
-            end_offsets(cluster, [Partition("in", 0)])
+        patient = Cluster(settings, retries_timeouts=True)
+        impatient = Cluster(
+            replace(settings, timeout_s=0.5)
+        )  # It ends before the leader is replaced.
+        with_new_topic(patient, partial(end_offsets, patient, [Partition("in", 0)]))
         writer = RecordWriter(patient, "in")
         writer.write(OutgoingRecord(None, b"before"))
         writer.flush()

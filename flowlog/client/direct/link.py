@@ -85,8 +85,6 @@ class Link:
     ) -> None:
         """`on_dialed` is called by another thread, and must interrupt the selector."""
         self.address = address
-        self.error: ClientError | None = None
-        """Why the connection failed last; None again after a response."""
         self._dialer, self._selector = dialer, selector
         self._on_dialed, self._on_error = on_dialed, on_error
         self._connection: Connection | None = None
@@ -225,7 +223,6 @@ class Link:
 
     def _fail(self, error: ClientError) -> None:
         self._drop(error)
-        self.error = error
         self._hold_until_s = time.monotonic() + self._backoff_s * random.uniform(0.8, 1.2)
         self._backoff_s = min(2 * self._backoff_s, self._dialer.backoff_max_s)
         self._on_error(error)
@@ -332,6 +329,6 @@ class Link:
         pending.response = read_response(pending.api_key, pending.version, pending.number, frame)
         pending.is_done = True
         self._in_flight.popleft()
-        self.error, self._backoff_s = None, self._dialer.backoff_s
+        self._backoff_s = self._dialer.backoff_s
         if (throttle_ms := getattr(pending.response, "throttle_time_ms", 0)) > 0:  # KIP-219
             self.throttled_until_s = self._hold_until_s = time.monotonic() + throttle_ms / 1000

@@ -65,7 +65,7 @@ def checking(action: str, *needs: Permission, tolerated: Collection[ErrorCode] =
             place = f" ({topic}-{number})" if topic and number is not None else ""
             yield refusal(code, action + place, getattr(row, "error_message", None), needs=named)
         for name in getattr(row, "__slots__", None) or getattr(row, "__dict__", ()):
-            if isinstance(inner := getattr(row, name), list | tuple):
+            if type(inner := getattr(row, name)) in (list, tuple):
                 for one in inner:
                     yield from errors_in(one, topic)
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import socket
 import struct
 import threading
 import time
+import weakref
+from contextlib import suppress
+from dataclasses import replace
 from math import inf
 from uuid import uuid4
 
@@ -271,3 +275,14 @@ def test_a_request_follows_a_coordinator_that_is_replaced_while_it_is_silent(new
         wire.ask(CoordinatorOf(GROUP, "g"), messages.fetch.FetchRequest(), (7, 12), "").session_id
         == 2
     )
+
+
+def test_the_pooled_connections_do_not_keep_their_client_alive(server):
+    server.handlers[FETCH], owner = lambda _: HANG_UP, []
+    owner.append(WireClient(replace(server.settings(), on_refused_login=owner.clear)))
+    with suppress(ClientError):
+        owner[0].call(ANY, messages.fetch.FetchRequest(), (4, 12))
+    wire = weakref.ref(owner[0])
+    del owner
+    gc.collect()
+    assert wire() is None

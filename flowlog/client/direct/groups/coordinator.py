@@ -21,6 +21,7 @@ class Coordinator:
     def __init__(self, brokers: Brokers, group: str, pump: Callable[[float], object]) -> None:
         """`pump`: waits up to so many seconds in `Brokers.pump`. It may raise to end a call."""
         self._brokers, self._group, self._pump = brokers, group, pump
+        self._attempt: Attempt | None = None
 
     def call(self, request: Any, versions: Range, check: Check | None, *, timeout_s: float) -> Any:
         """Send a request once."""
@@ -36,7 +37,8 @@ class Coordinator:
 
     def hang_up(self) -> None:
         """Drop the request of a call that `pump` has ended."""
-        self._attempt.hang_up()
+        if self._attempt is not None:
+            self._attempt.hang_up()
 
     def pause(self, duration_s: float) -> None:
         """Let time pass, and the links work."""
