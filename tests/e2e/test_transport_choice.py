@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
+from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.records import native
@@ -132,3 +133,17 @@ def test_a_call_that_holds_the_interpreter_is_redone_on_librdkafka(
     assert [found.value() for found in read_committed(bootstrap, out)] == numbers
     assert "with the direct transport" in caplog.text
     assert "with librdkafka (a call held the interpreter" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "broker", ["flowlog_broker", pytest.param("kafka", marks=pytest.mark.kafka)]
+)
+def test_a_connection_goes_on_after_a_record_that_is_refused(request, broker):
+    app = fl.App(name := f"app-{uuid4().hex[:8]}", partitions=1)
+    topic = app.topic(name, value=str, config={"max.message.bytes": "500"})
+    with app.connect(request.getfixturevalue(broker).bootstrap) as client:
+        for offset in range(3):
+            assert client.send(topic, "small").offset == offset
+            with pytest.raises(ClientError) as raised:
+                client.send(topic, "large" * 200)
+            assert raised.value.code == "RECORD_TOO_LARGE"

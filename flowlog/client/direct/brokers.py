@@ -1,12 +1,8 @@
 """`Brokers`, the router: it finds leaders, coordinators and the controller, and keeps the links.
 
-Nothing moves unless the owner calls `pump`, or a method whose name begins with `wait`. The other
-methods never block: they return what is known, and start a lookup for what is not. A typical loop:
-
-    brokers.watch(["orders"])
-    while (leader := brokers.leader(("orders", 0))) is None:
-        brokers.pump(0.1)
-    response = brokers.wait(brokers.send(leader.node_id, PRODUCE, (3, 12), request))
+Nothing moves unless the owner calls `pump` or `wait_for_topics`. The other methods never block: they
+return what is known, and start a lookup for what is not. `call.py` sends a request to a `Target`, and
+`WireClient` is the blocking front.
 """
 
 from __future__ import annotations
@@ -242,12 +238,6 @@ class Brokers:
         """End the current `pump`, or else the next one. Any thread may call it, also after `close`."""
         self._is_woken = True
         self._ring()
-
-    def wait(self, pending: Pending) -> Any:
-        """Pump until the request is done, which its timeout ensures; see `Pending.result`."""
-        while not pending.is_done:
-            self._turn(1.0)
-        return pending.result()
 
     def was_throttled(self, since_s: float) -> bool:
         """Whether a broker has held this client back for a quota since this monotonic time."""

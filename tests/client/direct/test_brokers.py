@@ -48,6 +48,11 @@ def known(connect, server, properties=None):
     return brokers
 
 
+def wait(brokers, pending):
+    pump_until(brokers, lambda: pending.is_done)
+    return pending.result()
+
+
 def fetch(brokers, **options):
     return brokers.send(1, FETCH, (4, 12), messages.fetch.FetchRequest(), **options)
 
@@ -77,7 +82,7 @@ def test_pipelined_frames_of_any_size_arrive_whole_and_in_order(
         topic = messages.produce.TopicProduceData(name="t", partition_data=[row])
         brokers.send(1, PRODUCE, (3, 12), messages.produce.ProduceRequest(topic_data=[topic]))
         echoes.append(fetch(brokers))
-    assert [brokers.wait(one).responses[0].partitions[0].records for one in echoes] == payloads
+    assert [wait(brokers, one).responses[0].partitions[0].records for one in echoes] == payloads
     assert server.client_ids == {"mine"}
 
 
@@ -103,7 +108,7 @@ def test_a_failure_fails_all_requests_and_the_next_one_connects_again(
     assert all(is_transient(one.error) for one in sent)
     assert brokers.last_error_s > -inf
     server.handlers[FETCH] = lambda _: messages.fetch.FetchResponse(session_id=7)
-    assert brokers.wait(fetch(brokers)).session_id == 7
+    assert wait(brokers, fetch(brokers)).session_id == 7
 
 
 def test_a_request_that_is_not_served_fails_alone(server, connect):
@@ -111,16 +116,16 @@ def test_a_request_that_is_not_served_fails_alone(server, connect):
     brokers = known(connect, server)
     refused = brokers.send(1, FETCH, (15, 16), None)
     served = brokers.send(1, FETCH, (4, 16), lambda _: messages.fetch.FetchRequest())
-    brokers.wait(served)
+    wait(brokers, served)
     assert (refused.error.code, refused.sent_s, served.version) == ("UNSUPPORTED_VERSION", inf, 13)
 
 
 def test_a_throttled_link_holds_its_next_request_back(server, connect):
     server.handlers[FETCH] = lambda _: messages.fetch.FetchResponse(throttle_time_ms=3_600_000)
     brokers = known(connect, server)
-    brokers.wait(fetch(brokers))
+    wait(brokers, fetch(brokers))
     held = fetch(brokers)
-    brokers.wait(fetch(brokers, lane="other"))
+    wait(brokers, fetch(brokers, lane="other"))
     assert (held.is_done, held.sent_s) == (False, inf)
 
 
@@ -155,7 +160,7 @@ def test_a_broker_that_has_moved_is_found_through_the_bootstrap_address(new_serv
     entry.nodes = {1: new}
     brokers.refresh()
     pump_until(brokers, lambda: stuck.error)
-    assert brokers.wait(fetch(brokers)).session_id == 2
+    assert wait(brokers, fetch(brokers)).session_id == 2
 
 
 def test_without_a_broker_the_reason_is_raised_when_the_time_is_over(server, connect):
