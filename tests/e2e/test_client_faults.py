@@ -173,8 +173,12 @@ def test_results_pass_a_quota_in_smaller_transactions(tmp_path, caplog, client):
         settings = {"transaction.timeout.ms": "3000", "batch.size": "100000"}
         cluster = Cluster(ClientSettings(broker.bootstrap))
         with RunningWorker(app, broker.bootstrap, tmp_path, transport=client, **settings) as worker:
-            worker.wait_until(
-                lambda: 900 in [e.offset for e in committed_entries(cluster, "large")], "done"
+            wait_until(
+                lambda: (
+                    worker.error or 900 in [e.offset for e in committed_entries(cluster, "large")]
+                ),
+                what="done",
+                deadline_s=120,
             )
         values = [int(one.value().strip(b'"')) for one in read_committed(broker.bootstrap, "texts")]
     assert values == list(range(900))
