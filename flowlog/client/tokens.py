@@ -6,13 +6,13 @@ import base64
 import json
 import logging
 import shlex
-import subprocess
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from flowlog.base.processes import run_program
 from flowlog.config.secrets import read_secret
 from flowlog.errors import FlowlogError
 
@@ -62,18 +62,13 @@ class TokenCommand:
         except ValueError:
             raise _no_token(f"{TOKEN_COMMAND} is empty, or has an unclosed quote") from None
         try:
-            done = subprocess.run(
-                [program, *arguments],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                cwd=self.folder,
-                timeout=COMMAND_TIMEOUT_S,
-                check=False,
+            done = run_program(
+                [program, *arguments], folder=self.folder, timeout_s=COMMAND_TIMEOUT_S
             )
+        except TimeoutError:
+            raise _no_token(f"{program} did not end in {COMMAND_TIMEOUT_S:g} s") from None
         except OSError as error:
             raise _no_token(f"{program}: {error.strerror}") from None
-        except subprocess.TimeoutExpired:
-            raise _no_token(f"{program} did not end in {COMMAND_TIMEOUT_S:g} s") from None
         if done.returncode != 0:
             raise _no_token(f"{program} ended with exit code {done.returncode}")
         return done.stdout.decode(errors="replace")

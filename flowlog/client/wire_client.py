@@ -129,31 +129,23 @@ class WireClient:
             error.try_command = for_user(error.try_command, self.settings.user)
             return error
 
+        def take(led: list[TopicPart], response: Any) -> None:
+            rows = {(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
+            for part in led:
+                row = found[part] = rows.get(part)
+                if row is None or row.error_code:
+                    error = note(part, row.error_code if row else ErrorCode.network_exception)
+                    # A leader may not know a new topic yet. The metadata tells if it is gone.
+                    error.retriable = has_remedy(error.code)
+
         def once() -> None:
-            left = [
-                part for part in parts if getattr(found.get(part), "retriable", part not in found)
-            ]
+            left = [p for p in parts if p not in found or getattr(found[p], "retriable", False)]
             for led, outcome in self._call_leaders(left, request_for, versions, note):
                 if isinstance(outcome, ClientError):
                     outcome.retriable = is_transient(outcome)
                     found.update(dict.fromkeys(led, outcome))
-                    continue
-                rows = {
-                    (t.name, row.partition_index): row
-                    for t in outcome.topics
-                    for row in t.partitions
-                }
-                for part in led:
-                    found[part] = rows.get(part)
-                    if (
-                        code := rows[part].error_code
-                        if part in rows
-                        else ErrorCode.network_exception
-                    ):
-                        error = note(part, code)
-                        error.retriable = has_remedy(
-                            error.code
-                        )  # Metadata tells if a topic is gone.
+                else:
+                    take(led, outcome)
             raise_worst(one for one in found.values() if getattr(one, "retriable", False))
 
         try:

@@ -65,6 +65,7 @@ def test_the_life_of_a_topic(cluster):
     assert code_of(configs.alter_settings, *resource, to_set={"a": "1"}) == "INVALID_CONFIG"
     topics.delete_topic(cluster, name)
     assert topics.describe_topics(cluster, [name]) == {}
+    assert code_of(offsets.end_offsets, cluster, [part]) == "TOPIC_NOT_FOUND"
 
 
 @pytest.mark.thorough

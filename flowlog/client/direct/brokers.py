@@ -446,10 +446,9 @@ class Brokers:
             self._refreshed_s = self._refreshed_s if has_backoff else now_s
             self._passed_over_s[address] = now_s
             lookup.due_s = now_s if has_backoff else now_s + RETRY_S
+            # A known broker that has only dropped a connection may well accept the next one.
             was_cut_off = isinstance(error, NotServingError) and pending.sent_s < inf
-            if error and not (
-                was_cut_off and address in self.pin.brokers
-            ):  # It may accept the next.
+            if error and not (was_cut_off and address in self.pin.brokers):
                 self._note_failure(address, error)
             return
         self._responder, self._responded_s = address, now_s

@@ -11,6 +11,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.backoff import Backoff
 from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, UNSUPPORTED, ClientError
 from flowlog.client.remedies import has_remedy
 from flowlog.client.settings import Address
@@ -20,16 +21,11 @@ from .connection import Range
 from .link import Pending
 from .rows import Check, api_key_of
 
-BACKOFF_S: Final = 0.005
+BACKOFF_S: Final = Backoff(0.005, 0.5)
 """Short: after each commit a coordinator is busy for a few milliseconds."""
-BACKOFF_MAX_S: Final = 0.5
 LOOK_AGAIN_S: Final = 1.0
 """A dead machine is silent, so after this silence the cluster is asked for its successor."""
 _LANE: Final = "calls"
-
-
-def next_backoff_s(backoff_s: float) -> float:
-    return min(max(BACKOFF_S, 2 * backoff_s), BACKOFF_MAX_S)
 
 
 class Attempt:
@@ -129,7 +125,7 @@ class Call:
                 raise
             self.error, self._attempt = error, self._new_attempt()
             self.is_in_doubt |= attempt.is_sent and error.code != "CONCURRENT_TRANSACTIONS"
-            self._backoff_s = next_backoff_s(self._backoff_s)
+            self._backoff_s = BACKOFF_S.after(self._backoff_s)
             self.due_s = self._retry_s = time.monotonic() + self._backoff_s
             return None
         self.due_s = attempt.due_s

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.backoff import Backoff
 from flowlog.client.errors import UnreachableError
 from flowlog.client.mismatch import find_mismatch
 from flowlog.client.pin import OLD_BROKER, ClusterPin
@@ -56,10 +57,9 @@ class Dialer:
         self._connect_s = settings.number("socket.connection.setup.timeout.ms", timeout_ms) / 1000
         self._keeps_alive = settings.text("socket.keepalive.enable").lower() in TRUE
         self.idle_s = settings.number("connections.max.idle.ms", IDLE_MS) / 1000 or inf
-        self.backoff_s = settings.number("reconnect.backoff.ms", 50) / 1000
-        self.backoff_max_s = max(
-            self.backoff_s, settings.number("reconnect.backoff.max.ms", 1000) / 1000
-        )
+        first_ms = settings.number("reconnect.backoff.ms", 50)
+        longest_ms = max(first_ms, settings.number("reconnect.backoff.max.ms", 1000))
+        self.backoff_s = Backoff(first_ms / 1000, longest_ms / 1000)
         self.response_bytes_max = settings.number(
             "receive.message.max.bytes",
             max(RESPONSE_BYTES_MAX, settings.number("fetch.max.bytes", 0) + 2**20),

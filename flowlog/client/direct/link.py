@@ -102,7 +102,7 @@ class Link:
         """When the oldest request in flight, or its response, last moved."""
         self.throttled_until_s = self._hold_until_s = -inf
         """The end of a backoff, or of the broker's throttling."""
-        self._backoff_s = dialer.backoff_s
+        self._backoff_s = 0.0
 
     @property
     def pending_count(self) -> int:
@@ -223,8 +223,8 @@ class Link:
 
     def _fail(self, error: ClientError) -> None:
         self._drop(error)
+        self._backoff_s = self._dialer.backoff_s.after(self._backoff_s)
         self._hold_until_s = time.monotonic() + self._backoff_s * random.uniform(0.8, 1.2)
-        self._backoff_s = min(2 * self._backoff_s, self._dialer.backoff_max_s)
         self._on_error(error)
 
     def _drop(self, error: ClientError) -> None:
@@ -329,6 +329,6 @@ class Link:
         pending.response = read_response(pending.api_key, pending.version, pending.number, frame)
         pending.is_done = True
         self._in_flight.popleft()
-        self._backoff_s = self._dialer.backoff_s
+        self._backoff_s = 0.0
         if (throttle_ms := getattr(pending.response, "throttle_time_ms", 0)) > 0:  # KIP-219
             self.throttled_until_s = self._hold_until_s = time.monotonic() + throttle_ms / 1000

@@ -40,7 +40,7 @@ from flowlog.records.compression import compress
 from flowlog.wire import messages
 
 from .brokers import ANY, Brokers, LeaderOf, TopicPart
-from .call import Call, next_backoff_s
+from .call import BACKOFF_S, Call
 from .link import Pending
 from .rows import checking, topic_rows
 
@@ -133,13 +133,9 @@ class Producer:
         self._codec = Codec[settings.text("compression.type", "none").upper()]
         self._delivery_timeout_s = delivery_timeout_s
         self._ack_timeout_ms = settings.number("request.timeout.ms", ACK_TIMEOUT_MS)
-        silence_ms = (
-            self._ack_timeout_ms + 2000
-        )  # A leader is silent while it waits for its followers.
-        self._silence_s = (
-            settings.number("socket.timeout.ms", max(silence_ms, round(1000 * brokers.timeout_s)))
-            / 1000
-        )
+        # A leader is silent while it waits for its followers.
+        silence_ms = max(self._ack_timeout_ms + 2000, round(1000 * brokers.timeout_s))
+        self._silence_s = settings.number("socket.timeout.ms", silence_ms) / 1000
         self._retries = settings.number("retries", 2**31)
         self._request_bytes = min(
             REQUEST_BYTES, settings.number("message.max.bytes", REQUEST_BYTES)
@@ -414,7 +410,7 @@ class Producer:
 
     def _retry(self, queue: _Queue, error: ClientError | None) -> None:
         queue.rewind()
-        queue.error, queue.backoff_s = error, next_backoff_s(queue.backoff_s)
+        queue.error, queue.backoff_s = error, BACKOFF_S.after(queue.backoff_s)
         queue.due_s = time.monotonic() + queue.backoff_s
         self.brokers.recover(LeaderOf(*queue.part), error.code if error else TIMED_OUT)
 

@@ -9,6 +9,8 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
+from kio.schema.errors import ErrorCode
+
 from flowlog.base.background import in_background
 from flowlog.client.direct.brokers import Target, TopicPart
 from flowlog.client.direct.connection import Range
@@ -109,10 +111,17 @@ class FallbackClient(WireClient):
     ) -> list[tuple[list[TopicPart], Any]]:
         def translated() -> list[tuple[list[TopicPart], Any]]:
             response = self._translate(request_for(list(parts)), "ask the partitions' leaders")
-            if any(row.error_code for topic in response.topics for row in topic.partitions):
+            codes = {row.error_code for topic in response.topics for row in topic.partitions}
+            if not any(codes):
+                return [(list(parts), response)]
+            if ErrorCode.request_timed_out in codes:
                 self.reconnect()
-                self.metadata(None)  # Otherwise librdkafka asks the same brokers again.
-            return [(list(parts), response)]
+            topics = self.metadata(None).topics  # Otherwise librdkafka asks the same brokers again.
+            gone = set(parts) - {(t.name, p.partition_index) for t in topics for p in t.partitions}
+            denied = ErrorCode.topic_authorization_failed
+            for part in gone:
+                note(part, denied if denied in codes else ErrorCode.unknown_topic_or_partition)
+            return [([part for part in parts if part not in gone], response)]
 
         direct = partial(super()._call_leaders, parts, request_for, versions, note)
         return self._either(direct, translated) if Translator.knows(request_for([])) else direct()

@@ -58,8 +58,11 @@ class Translator:
         """A broker's refusal becomes the row's error code."""
         try:
             return Row(**{"error_code": 0, **fields, **fields_of(self.result(future))})
-        except ClientError:
-            if not future.done() or (code := future.exception().args[0].code()) < 0:  # type: ignore[union-attr]
+        except ClientError as error:
+            if error.code == "LEADER_NOT_AVAILABLE":  # librdkafka has a code of its own for it.
+                return Row(error_code=ErrorCode.leader_not_available, **fields)
+            cause = future.exception() if future.done() else None
+            if cause is None or (code := cause.args[0].code()) < 0:
                 raise
             return Row(error_code=ErrorCode(code), **fields)
 

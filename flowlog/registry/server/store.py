@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
+from flowlog.base.backoff import Backoff
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
 from flowlog.client.consuming import RecordReader
@@ -40,6 +41,7 @@ TRANSACTION_TIMEOUT_MS: Final = 10_000
 REPLICAS: Final = 3
 
 _PARTITION: Final = Partition(TOPIC, 0)
+_BACKOFF_S: Final = Backoff(0.1, 3.0)
 _POLL_S: Final = 0.005
 
 
@@ -93,7 +95,7 @@ class Store:
         """
         from confluent_kafka import KafkaException
 
-        deadline_s, pause_s = time.monotonic() + WAIT_S, 0.1
+        deadline_s, pause_s = time.monotonic() + WAIT_S, 0.0
         with self._turn():
             while True:
                 self._catch_up()
@@ -110,10 +112,8 @@ class Store:
                     refusal = client_error(error.args[0], f"write to {TOPIC}")
                     if time.monotonic() > deadline_s or _is_final(error.args[0].name()):
                         raise refusal from None
-                time.sleep(
-                    random.uniform(0, pause_s)
-                )  # Two servers would fence each other in turn.
-                pause_s = min(2 * pause_s, 3.0)
+                pause_s = _BACKOFF_S.after(pause_s)
+                time.sleep(random.uniform(0, pause_s))  # Else two servers fence each other in turn.
 
     @contextmanager
     def _turn(self) -> Iterator[None]:

@@ -216,10 +216,8 @@ class Worker:
         """Change to librdkafka if the cluster or its data have turned out to need it."""
         if not self._choice.is_direct:
             return False
-        settings, is_transactional = (
-            self._transport.settings,
-            self._app.processing == "exactly_once",
-        )
+        settings = self._transport.settings
+        is_transactional = self._app.processing == "exactly_once"
         self._choice = choose_transport(settings, self._wanted, is_transactional=is_transactional)
         if not self._choice.is_direct:
             self._transport = open_transport(settings, self._choice)

@@ -12,6 +12,7 @@ from uuid import uuid4
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.backoff import Backoff
 from flowlog.client.direct import producer as module
 from flowlog.client.direct.brokers import Brokers
 from flowlog.client.direct.producer import DeliveryError, Producer
@@ -101,7 +102,7 @@ def flush(producer):
 @pytest.fixture
 def cluster(new_server, monkeypatch):
     monkeypatch.setattr("flowlog.client.direct.brokers.RETRY_S", 0.002)
-    monkeypatch.setattr("flowlog.client.direct.call.BACKOFF_MAX_S", 0.005)
+    monkeypatch.setattr(module, "BACKOFF_S", Backoff(0.005, 0.005))
     monkeypatch.setattr(module, "STALL_S", 0.02)
     return Leaders([new_server(), new_server()])
 

@@ -97,9 +97,7 @@ class DirectInput(ClusterInput):
         end_s = time.monotonic() + timeout_s
         while True:
             self._member.note_alive()
-            if (
-                obstacle := self._fetcher.brokers.pin.obstacle
-            ):  # Any client of the worker may find it.
+            if obstacle := self._fetcher.brokers.pin.obstacle:  # Another client may find it.
                 raise ClientError(obstacle, code=UNSUPPORTED)
             try:
                 self._member.apply_changes(self._apply)
