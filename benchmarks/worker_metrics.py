@@ -94,7 +94,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--quick", action="store_true", help="one round of few records")
     options = parser.parse_args(arguments)
     record_count, rounds = (10_000, 1) if options.quick else (options.records, options.rounds)
-    import_module("flowlog.streams.runtime.activity.metrics")  # Otherwise the first scrape would.
+    import_module("flowlog.streams.runtime.reporting.metrics")  # Otherwise the first scrape would.
     costs_s: dict[bool, list[float]] = {False: [], True: []}
     settings = {"group.initial.rebalance.delay.ms": "0"}
     with (

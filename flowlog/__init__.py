@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from flowlog import tracing as tracing
     from flowlog.broker.embedded import Broker as Broker
     from flowlog.registry.client import Registry as Registry
+    from flowlog.running.client import Client as Client
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
     from flowlog.streams.aggregates import count as count
@@ -26,9 +27,14 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.aggregates import top as top
-    from flowlog.streams.app import App as App
+    from flowlog.streams.api.app import App as App
+    from flowlog.streams.api.event_sourcing import Aggregate as Aggregate
+    from flowlog.streams.api.stream import Stream as Stream
+    from flowlog.streams.api.stream import Topic as Topic
+    from flowlog.streams.api.table import GlobalTable as GlobalTable
+    from flowlog.streams.api.table import Table as Table
+    from flowlog.streams.api.table import WindowedTable as WindowedTable
     from flowlog.streams.call_options import retry as retry
-    from flowlog.streams.connection.client import Client as Client
     from flowlog.streams.connection.commands import HistoryEntry as HistoryEntry
     from flowlog.streams.connection.commands import Outcome as Outcome
     from flowlog.streams.connection.feeds import Feed as Feed
@@ -42,7 +48,6 @@ if TYPE_CHECKING:
     from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
     from flowlog.streams.errors import Reject as Reject
     from flowlog.streams.errors import VersionConflict as VersionConflict
-    from flowlog.streams.event_sourcing import Aggregate as Aggregate
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.reading import Answer as Answer
     from flowlog.streams.reading import Window as Window
@@ -61,11 +66,6 @@ if TYPE_CHECKING:
     from flowlog.streams.serdes.serde import float64 as float64
     from flowlog.streams.serdes.serde import int32 as int32
     from flowlog.streams.serdes.serde import int64 as int64
-    from flowlog.streams.stream import Stream as Stream
-    from flowlog.streams.stream import Topic as Topic
-    from flowlog.streams.table import GlobalTable as GlobalTable
-    from flowlog.streams.table import Table as Table
-    from flowlog.streams.table import WindowedTable as WindowedTable
     from flowlog.streams.windows.calendar import calendar as calendar
     from flowlog.streams.windows.emit import changes as changes
     from flowlog.streams.windows.emit import every as every
@@ -76,16 +76,16 @@ if TYPE_CHECKING:
     from flowlog.streams.windows.kinds import tumbling as tumbling
 
 _HOMES = {
-    "Aggregate": "streams.event_sourcing",
+    "Aggregate": "streams.api.event_sourcing",
     "Answer": "streams.reading",
-    "App": "streams.app",
+    "App": "streams.api.app",
     "Batch": "streams.context",
     "Broker": "broker.embedded",
-    "Client": "streams.connection.client",
+    "Client": "running.client",
     "CommandError": "streams.errors",
     "Ctx": "streams.context",
     "Feed": "streams.connection.feeds",
-    "GlobalTable": "streams.table",
+    "GlobalTable": "streams.api.table",
     "HistoryEntry": "streams.connection.commands",
     "Outcome": "streams.connection.commands",
     "OutcomeUnknown": "streams.errors",
@@ -97,14 +97,14 @@ _HOMES = {
     "Serde": "streams.serdes.serde",
     "State": "streams.context",
     "StateMap": "streams.context",
-    "Stream": "streams.stream",
-    "Table": "streams.table",
+    "Stream": "streams.api.stream",
+    "Table": "streams.api.table",
     "Tombstone": "streams.records",
-    "Topic": "streams.stream",
+    "Topic": "streams.api.stream",
     "VersionConflict": "streams.errors",
     "Window": "streams.reading",
     "Windowed": "streams.records",
-    "WindowedTable": "streams.table",
+    "WindowedTable": "streams.api.table",
     "agg": "streams.aggregates",
     "avro": "streams.serdes.formats.public",
     "calendar": "streams.windows.calendar",

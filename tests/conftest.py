@@ -57,7 +57,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_finish() -> None:
     gc.freeze()  # Modules and collected tests stay to the end: do not scan them again.
     # A worker in a thread of the tests would undo that, and each later one would scan them all.
-    if process := sys.modules.get("flowlog.streams.runtime.process"):
+    if process := sys.modules.get("flowlog.base.own_process"):
         process.gc = Mock(wraps=gc, freeze=Mock(), unfreeze=Mock())
 
 

@@ -283,7 +283,7 @@ def grant_app_command(
     APP is the app's code (module:attr or file.py[:attr]), or its name with --topic for each topic
     that it names. Run it again when the app names another topic.
     """
-    from flowlog.streams.runtime.admin.app_acls import app_acls
+    from flowlog.streams.control.app_acls import app_acls
     from flowlog.streams.topology.names import checked_name
 
     chosen = options.current()
@@ -312,7 +312,7 @@ def grant_app_command(
 
 def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[str]]:
     """The app's name, the topics that it names, and the prefixes of those that it matches."""
-    from flowlog.streams.runtime.admin.app_acls import covering_prefix, named_topics
+    from flowlog.streams.control.app_acls import covering_prefix, named_topics
     from flowlog.streams.topology.names import checked_name, name_and_version
 
     if not is_code(app):

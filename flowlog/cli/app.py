@@ -25,8 +25,8 @@ from .text import plural
 
 if TYPE_CHECKING:
     from flowlog.client.cluster import Cluster
-    from flowlog.streams.runtime.admin.inventory import Inventory
-    from flowlog.streams.runtime.admin.reset import ResetPlan
+    from flowlog.streams.control.inventory import Inventory
+    from flowlog.streams.control.reset import ResetPlan
     from flowlog.streams.topology.topology import Topology
 
 WORKER_COLUMNS = (
@@ -71,7 +71,7 @@ command.add_command(rebuild_command)
 def describe_command(app: str) -> None:
     """Show APP's workers, lag, tables and topics, and what keeps it from starting."""
     from flowlog.client.group_offsets import deleted_notes
-    from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
+    from flowlog.streams.control.inventory import members_of, take_inventory
 
     chosen = options.current()
     cluster = chosen.cluster()
@@ -154,10 +154,10 @@ def reset_command(
     """
     from flowlog.base.clock import SystemClock
     from flowlog.client.positions import Anchor, parse_position
+    from flowlog.streams.control.inventory import take_inventory
+    from flowlog.streams.control.letters import AppLetters
+    from flowlog.streams.control.reset import execute_reset, plan_reset
     from flowlog.streams.errors import StateError
-    from flowlog.streams.runtime.admin.inventory import take_inventory
-    from flowlog.streams.runtime.admin.letters import AppLetters
-    from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
 
     now_ms = SystemClock().now_ms()
     begin = parse_position(position, now_ms=now_ms)
@@ -263,8 +263,8 @@ def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
 
     A bare name means the live version.
     """
-    from flowlog.streams.runtime.admin.matches import with_current_matches
-    from flowlog.streams.runtime.kafka.version_log import VersionLog
+    from flowlog.streams.control.matches import with_current_matches
+    from flowlog.streams.control.version_log import VersionLog
     from flowlog.streams.topology.names import application_id
 
     if not is_code(app):
@@ -275,7 +275,7 @@ def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
 
 def _refuse_unsent_commands(cluster: Cluster, plan: ResetPlan, topology: Topology | None) -> None:
     """Without the app's code, only the names of its topics show that it may have an aggregate."""
-    from flowlog.streams.runtime.admin.letters import AppLetters
+    from flowlog.streams.control.letters import AppLetters
 
     if any(topic.endswith("-commands") for topic in plan.sources):
         AppLetters(cluster, plan.app, topology).refuse_unsent_commands()
@@ -283,8 +283,8 @@ def _refuse_unsent_commands(cluster: Cluster, plan: ResetPlan, topology: Topolog
 
 def _refuse_other_version(cluster: Any, app: str) -> None:
     """Resetting a version that cannot start would look like a success and change nothing."""
-    from flowlog.streams.runtime.admin.inventory import take_inventory
-    from flowlog.streams.runtime.kafka.version_log import VersionLog
+    from flowlog.streams.control.inventory import take_inventory
+    from flowlog.streams.control.version_log import VersionLog
     from flowlog.streams.topology.names import application_id, name_and_version
 
     name, version = name_and_version(app)
@@ -378,7 +378,7 @@ def _table_rows(inventory: Inventory, topology: Topology | None) -> list[dict[st
 
 
 def _topic_rows(inventory: Inventory, topology: Topology | None) -> list[dict[str, Any]]:
-    from flowlog.streams.runtime.admin.inventory import kind_of
+    from flowlog.streams.control.inventory import kind_of
 
     return [
         {
@@ -395,9 +395,9 @@ def problem_rows(
     cluster: Any, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
     """The errors that would keep a worker from starting; most need the app's code."""
-    from flowlog.streams.runtime.admin.offset_checks import moved_offsets, stranded_records
-    from flowlog.streams.runtime.admin.start_checks import problems
-    from flowlog.streams.runtime.refusals import unfinished_reset
+    from flowlog.streams.control.offset_checks import moved_offsets, stranded_records
+    from flowlog.streams.control.start_checks import problems
+    from flowlog.streams.refusals import unfinished_reset
 
     found: list[FlowlogError] = []
     if inventory.is_resetting:
@@ -417,7 +417,7 @@ def problem_rows(
 
 
 def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
-    from flowlog.streams.runtime.admin.inventory import kind_of
+    from flowlog.streams.control.inventory import kind_of
 
     rows = [("delete", "state", str(path)) for path in plan.state]
     rows += [("delete", str(kind_of(plan.app, topic)), topic) for topic in plan.topics]

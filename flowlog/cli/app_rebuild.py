@@ -22,7 +22,7 @@ from .deleting import records_in
 from .output import Column, emit
 
 if TYPE_CHECKING:
-    from flowlog.streams.runtime.versions.rebuild import Rebuild, RebuildPlan
+    from flowlog.streams.control.rebuild import Rebuild, RebuildPlan
     from flowlog.streams.runtime.worker import Worker
     from flowlog.streams.topology.topology import Topology
 
@@ -54,7 +54,7 @@ def rebuild_command(
     fl.App("shop", version=2). The old version runs until the new one has caught up. Then the new
     one takes over output and queries, the old workers stop, and their state is deleted.
     """
-    from flowlog.streams.runtime.versions.rebuild import Rebuild
+    from flowlog.streams.control.rebuild import Rebuild
     from flowlog.streams.topology.nodes import FoldNode, StatefulNode
     from flowlog.streams.windows.kinds import SessionWindow
 
@@ -118,7 +118,7 @@ def warn_of_deleted_records(
     chosen: options.Options, sources: Sequence[str], topology: Topology | None
 ) -> None:
     """Warn about input topics that have lost records which the old tables may have counted."""
-    from flowlog.streams.runtime.admin.reset import compacted, shortened
+    from flowlog.streams.control.reset import compacted, shortened
 
     cluster = chosen.cluster()
     existing = set(sources).intersection(cluster.topic_names())
@@ -131,7 +131,7 @@ def warn_of_deleted_records(
 
 
 def _plan_rows(plan: RebuildPlan) -> list[dict[str, Any]]:
-    from flowlog.streams.runtime.admin.inventory import kind_of
+    from flowlog.streams.control.inventory import kind_of
     from flowlog.streams.topology.names import application_id
 
     live = application_id(plan.app, plan.live)
@@ -179,7 +179,7 @@ def _run(
     app: str,
 ) -> None:
     """Build, switch over, delete the old version, and run until another worker starts."""
-    from flowlog.streams.runtime.process import stop_event
+    from flowlog.base.own_process import stop_event
     from flowlog.streams.runtime.worker import new_worker
     from flowlog.streams.state.rocks import delete_stores
 

@@ -37,8 +37,8 @@ def command(http: str, allow_changes: bool | None) -> int:
     It shows topics, groups, brokers and transactions of any Kafka cluster, and the flowlog apps that
     run on it.
     """
+    from flowlog.base.own_process import stop_event
     from flowlog.console.mount import serving
-    from flowlog.streams.runtime.process import stop_event
 
     cluster = options.current().cluster()
     cluster.connect()  # A wrong address or login fails here, not in the browser

@@ -23,8 +23,8 @@ from .record_text import json_bytes
 from .text import bytes_as_text, plural, printable, to_json
 
 if TYPE_CHECKING:
+    from flowlog.streams.control.letters import AppLetters
     from flowlog.streams.dead_letters import Letter
-    from flowlog.streams.runtime.admin.letters import AppLetters
 
 COLUMNS = (
     Column("id"),
@@ -111,7 +111,7 @@ def replay_command(wait_s: float, yes: bool, dry_run: bool, **selection: Any) ->
     Without ID or --step, all letters. The app's workers do the work, now or when they start. No other
     step sees the record again. If it fails again it becomes a new letter.
     """
-    from flowlog.streams.runtime.admin.inventory import members_of
+    from flowlog.streams.control.inventory import members_of
 
     chosen = options.current()
     app, store, letters = _to_change("replay", selection)
@@ -160,8 +160,8 @@ def _select(
     app: str, ids: Sequence[str], steps: Sequence[str], topics: Sequence[str]
 ) -> tuple[str, AppLetters, list[Letter]]:
     """The application id, its letters, and the chosen ones in any state."""
+    from flowlog.streams.control.letters import AppLetters
     from flowlog.streams.dead_letters import select
-    from flowlog.streams.runtime.admin.letters import AppLetters
 
     cluster = options.current().cluster()
     name, topology = resolve_app(cluster, app)

@@ -6,7 +6,7 @@ from typing import Final
 
 from flowlog.client.mismatch import probe
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.reading import read_apps
+from flowlog.streams.activity.reading import read_apps
 
 from .options import Options
 

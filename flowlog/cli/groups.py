@@ -166,7 +166,7 @@ def reset_command(
     Share groups are refused.
     """
     from flowlog.client.positions import parse_position
-    from flowlog.streams.runtime.admin import group_reset
+    from flowlog.streams.control import group_reset
 
     chosen = options.current()
     cluster = chosen.cluster()

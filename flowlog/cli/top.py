@@ -15,9 +15,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.group_offsets import deleted_notes
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.reading import find_apps, read_app
-from flowlog.streams.runtime.activity.summary import AppActivity, StepActivity, WorkerActivity
-from flowlog.streams.runtime.admin.inventory import take_inventory
+from flowlog.streams.activity.reading import find_apps, read_app
+from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
+from flowlog.streams.control.inventory import take_inventory
 
 from . import options
 from .app import input_rows, refuse_unknown, resolve_app

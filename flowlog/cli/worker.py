@@ -102,8 +102,8 @@ def command(
 def _run_one(app: str, own: WorkerSettings) -> int:
     settings = options.current().settings()
     loaded = load_app(app)
+    from flowlog.base.own_process import stop_event
     from flowlog.broker.descriptors import raise_limit
-    from flowlog.streams.runtime.process import stop_event
     from flowlog.streams.runtime.worker import new_worker
 
     raise_limit()  # each table's partition needs some files

@@ -14,15 +14,15 @@ from typing import Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.reading import (
+from flowlog.streams.activity.reading import (
     TIMEOUT_S,
     activity_of,
     connector_workers,
     other_addresses,
 )
-from flowlog.streams.runtime.activity.summary import AppActivity
-from flowlog.streams.runtime.admin.inventory import members_of
-from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.activity.summary import AppActivity
+from flowlog.streams.control.inventory import members_of
+from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.names import name_and_version
 
 from .sample import UNREADABLE_WHY, GroupSample, Sample

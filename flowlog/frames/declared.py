@@ -26,9 +26,9 @@ from flowlog.streams.frames.columns import (
     is_untyped,
     times_of,
 )
+from flowlog.streams.queries.local import QueryService, ReadOptions
+from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.reading import Reader, warn_if_incomplete
-from flowlog.streams.runtime.queries.local import QueryService, ReadOptions
-from flowlog.streams.runtime.queries.texts import Time, time_span
 from flowlog.streams.serdes.serde import Serde, plain_of
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.reading import read_apps
+from flowlog.streams.activity.reading import read_apps
 from flowlog.web.client import open_request
 
 from .formats import from_json

@@ -33,9 +33,9 @@ from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.class_fields import is_generic
 from flowlog.schema.model import DECIMAL_PRECISION, DECIMAL_SCALE, DataType
+from flowlog.streams.functions import annotations_of, signature_of
 from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.functions import signature_of
 
 from . import sketches
 from .records import UNSET
@@ -44,7 +44,6 @@ from .serdes.packed import packer, unpacker
 from .serdes.probe import key_type_of
 from .serdes.resolve import serde_for, without_none
 from .serdes.typed_json import field_types, is_dict, may_hold_datetimes, models_in, type_name
-from .topology.functions import annotations_of
 
 R = TypeVar("R")
 

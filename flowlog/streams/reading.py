@@ -16,18 +16,12 @@ from flowlog.errors import ConfigError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.queries.local import WAIT_S, QueryService, ReadOptions
-from flowlog.streams.runtime.queries.paging import Rows
-from flowlog.streams.runtime.queries.query import (
-    Page,
-    Query,
-    Row,
-    key_query,
-    key_range_query,
-)
-from flowlog.streams.runtime.queries.retention import incomplete_text
-from flowlog.streams.runtime.queries.texts import Time, time_span
-from flowlog.streams.runtime.tasks.in_step import is_in_step
+from flowlog.streams.queries.in_step import is_in_step
+from flowlog.streams.queries.local import WAIT_S, QueryService, ReadOptions
+from flowlog.streams.queries.paging import Rows
+from flowlog.streams.queries.query import Page, Query, Row, key_query, key_range_query
+from flowlog.streams.queries.retention import incomplete_text
+from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.topology.nodes import StoreNode
 
 K = TypeVar("K")

@@ -13,24 +13,24 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
+from flowlog.running.client import Client
+from flowlog.streams.api.decorators import TopicTable
+from flowlog.streams.api.event_sourcing import Aggregate
+from flowlog.streams.api.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.connection.attached import attach, detach
-from flowlog.streams.connection.client import Client
 from flowlog.streams.connection.commands import HistoryEntry, Outcome
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.dead_letters import Letter
-from flowlog.streams.decorators import TopicTable
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.event_sourcing import Aggregate
+from flowlog.streams.queries.texts import Time
 from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runtime.memory.letters import MemoryLetters
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
-from flowlog.streams.runtime.queries.texts import Time
-from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
+from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
 from flowlog.streams.serdes.formats.link import MemoryRegistry
-from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
@@ -39,7 +39,7 @@ from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topics import Topic
 
 if TYPE_CHECKING:
-    from flowlog.streams.app import App
+    from flowlog.streams.api.app import App
     from flowlog.streams.connectors.protocols import Sink
 
 K = TypeVar("K")

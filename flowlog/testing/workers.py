@@ -17,21 +17,21 @@ from math import inf
 from typing import Final, Literal, get_args
 
 from flowlog.streams.errors import NotHereError, StateError, TableMovingError
-from flowlog.streams.runtime.memory.cluster import MemoryCluster, VirtualClock
+from flowlog.streams.ports import CommitRefusedError
+from flowlog.streams.queries.local import LocalTables, ReadOptions
+from flowlog.streams.queries.query import Page, Query
+from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.disk import Disk
-from flowlog.streams.runtime.memory.log import Transaction
-from flowlog.streams.runtime.memory.machine import Killed, Point
-from flowlog.streams.runtime.memory.views import create_topics
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.runtime.ports import CommitRefusedError
-from flowlog.streams.runtime.queries.local import LocalTables, ReadOptions
-from flowlog.streams.runtime.queries.query import Page, Query
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.runnable import RunnableApp
+from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.session import Session
-from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.transports.memory.admin import create_topics
+from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
+from flowlog.streams.transports.memory.log import Transaction
+from flowlog.streams.transports.memory.machine import Killed, Point
 
 WORKERS_MAX: Final = 3
 STEPS_S: Final = (0.002, 0.002, 0.03, 0.12)

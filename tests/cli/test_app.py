@@ -22,8 +22,8 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.admin import reset
-from flowlog.streams.runtime.admin.starting import check_start
+from flowlog.streams.control import reset
+from flowlog.streams.control.starting import check_start
 from flowlog.streams.runtime.worker import Worker
 from tests.e2e.waiting import wait_until
 

@@ -15,7 +15,7 @@ from flowlog.errors import FlowlogError
 APP_CLASS = """
 class App:
     def __init__(self, name): self.name = name
-App.__module__ = "flowlog.streams.app"
+App.__module__ = "flowlog.streams.api.app"
 """
 
 

@@ -20,10 +20,10 @@ from flowlog.cli import state
 from flowlog.cli.top import _title, count_notes
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.activity import reading
-from flowlog.streams.runtime.activity.reading import find_apps, read_app, read_worker
-from flowlog.streams.runtime.activity.report import WorkerReport
-from flowlog.streams.runtime.activity.summary import AppActivity, WorkerActivity
+from flowlog.streams.activity import reading
+from flowlog.streams.activity.reading import find_apps, read_app, read_worker
+from flowlog.streams.activity.report import WorkerReport
+from flowlog.streams.activity.summary import AppActivity, WorkerActivity
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 

@@ -12,7 +12,7 @@ from flowlog.base.ports import free_port
 from flowlog.cli.main import main
 from flowlog.client.settings import ClientSettings
 from flowlog.console.mount import MODE_VARIABLE
-from flowlog.streams.runtime.queries.http_server import HttpServer
+from flowlog.streams.runtime.serving.http_server import HttpServer
 from flowlog.testing.broker_process import BrokerProcess
 from tests.console.api import Api, events
 

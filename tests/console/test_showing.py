@@ -12,8 +12,8 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.console.api.apps import _state
 from flowlog.console.decoding import PREVIEW_LENGTH, Decoder, unescaped
 from flowlog.registry.display import Decoded
-from flowlog.streams.runtime.activity.report import WorkerReport
-from flowlog.streams.runtime.activity.summary import AppActivity, WorkerActivity
+from flowlog.streams.activity.report import WorkerReport
+from flowlog.streams.activity.summary import AppActivity, WorkerActivity
 
 
 @given(st.text())

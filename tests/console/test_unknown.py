@@ -29,9 +29,9 @@ from flowlog.console.context import Context
 from flowlog.console.sample import GroupSample, Lag
 from flowlog.console.sampler import _numbers
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.report import WorkerReport
-from flowlog.streams.runtime.activity.summary import WorkerActivity, summarize
-from flowlog.streams.runtime.connectors.status import ConnectorStatus
+from flowlog.streams.activity.connector_status import ConnectorStatus
+from flowlog.streams.activity.report import WorkerReport
+from flowlog.streams.activity.summary import WorkerActivity, summarize
 from flowlog.streams.runtime.readiness import STUCK
 from tests.console.world import broker_with_set_aside_records, write
 

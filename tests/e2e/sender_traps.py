@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flowlog.streams.runtime.direct.sender import DirectSender, DirectTransactionalSender
-from flowlog.streams.runtime.kafka.sender import KafkaSender, TransactionalSender
+from flowlog.streams.transports.direct.sender import DirectSender, DirectTransactionalSender
+from flowlog.streams.transports.kafka.sender import KafkaSender, TransactionalSender
 
 
 def wrap(*methods: tuple[type, str]) -> Callable[[Callable[..., Any]], None]:

@@ -23,8 +23,8 @@ from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.admin.reset import compacted
-from flowlog.streams.runtime.admin.topics import prepare_topics
+from flowlog.streams.control.reset import compacted
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER

@@ -51,7 +51,7 @@ from tests.e2e.broker_proxy import (
     BrokerProxy,
 )
 from tests.e2e.waiting import wait_until
-from tests.streams.runtime.test_transports import (
+from tests.streams.transports.test_transports import (
     CommitRefusedError,
     DirectTransport,
     KafkaTransport,

@@ -17,9 +17,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
-from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.kafka.transport import KafkaTransport
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.restoring import global_tables
+from flowlog.streams.transports.kafka.transport import KafkaTransport
 from tests.e2e.running_worker import RunningWorker, producing
 
 pytestmark = pytest.mark.e2e

@@ -22,10 +22,10 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.admin.app_acls import app_acls
-from flowlog.streams.runtime.kafka.small_log import append_to_log
-from flowlog.streams.runtime.kafka.upgrade_transaction import transaction
-from flowlog.streams.runtime.upgrading.key_spelling import spelling_topic
+from flowlog.streams.control.app_acls import app_acls
+from flowlog.streams.control.control_log import append_to_log
+from flowlog.streams.control.key_spelling import spelling_topic
+from flowlog.streams.transports.kafka.upgrade_transaction import transaction
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.running_worker import read_committed

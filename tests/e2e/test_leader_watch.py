@@ -17,7 +17,7 @@ from flowlog.client.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.kafka.leader_watch import SILENT_S, LeaderWatch
+from flowlog.streams.transports.kafka.leader_watch import SILENT_S, LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.waiting import wait_until

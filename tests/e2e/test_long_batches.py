@@ -17,9 +17,9 @@ import flowlog as fl
 from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.direct.group_input import DirectInput
-from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol
-from flowlog.streams.runtime.kafka.group_reader import GroupReader
+from flowlog.streams.transports.direct.group_input import DirectInput
+from flowlog.streams.transports.kafka.group_protocol import GroupProtocol
+from flowlog.streams.transports.kafka.group_reader import GroupReader
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.transports import DIRECT, on_both_transports
 from tests.e2e.waiting import wait_until

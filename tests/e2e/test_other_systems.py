@@ -22,11 +22,11 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.runtime.admin import trimming
-from flowlog.streams.runtime.admin.topics import prepare_topics
-from flowlog.streams.runtime.kafka import commit_throttle
-from flowlog.streams.runtime.kafka.leader_watch import LeaderWatch
-from flowlog.streams.runtime.kafka.positions import committed_positions
+from flowlog.streams.control import trimming
+from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.stored.positions import committed_positions
+from flowlog.streams.transports.kafka import commit_throttle
+from flowlog.streams.transports.kafka.leader_watch import LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import (

@@ -12,7 +12,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import add_partitions
-from flowlog.streams.runtime.admin import topics
+from flowlog.streams.control import topics
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
 

@@ -15,8 +15,8 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete_topic
-from flowlog.streams.runtime.admin import matches
-from flowlog.streams.runtime.kafka.positions import committed_positions
+from flowlog.streams.control import matches
+from flowlog.streams.stored.positions import committed_positions
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.waiting import wait_until
 

@@ -17,7 +17,7 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.runtime.kafka.version_log import VersionLog
+from flowlog.streams.control.version_log import VersionLog
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess

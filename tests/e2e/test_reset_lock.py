@@ -8,11 +8,11 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.streams.control import reset, reset_lock
+from flowlog.streams.control.control_log import append_to_log
+from flowlog.streams.control.reset import ResetPlan, execute_reset
+from flowlog.streams.control.reset_lock import ResetLock
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin import reset, reset_lock
-from flowlog.streams.runtime.admin.reset import ResetPlan, execute_reset
-from flowlog.streams.runtime.admin.reset_lock import ResetLock
-from flowlog.streams.runtime.kafka.small_log import append_to_log
 from flowlog.streams.topology.names import reset_topic
 
 pytestmark = pytest.mark.thorough

@@ -19,11 +19,11 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.kafka.definition_log import read_definitions
-from flowlog.streams.runtime.kafka.transport import KafkaTransport
-from flowlog.streams.runtime.kafka.version_log import VersionLog
-from flowlog.streams.runtime.versions.rebuild import Rebuild
+from flowlog.streams.control.definition_log import read_definitions
+from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.version_log import VersionLog
 from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.transports.kafka.transport import KafkaTransport
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER

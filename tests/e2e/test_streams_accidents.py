@@ -23,16 +23,16 @@ from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
+from flowlog.streams.control.inventory import take_inventory
+from flowlog.streams.control.reset import execute_reset, plan_reset
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin.inventory import take_inventory
-from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
-from flowlog.streams.runtime.admin.topics import prepare_topics
-from flowlog.streams.runtime.kafka import sender
-from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.kafka.positions import committed_positions
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.restoring import restorer
-from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.changelog import Restoring
+from flowlog.streams.stored.positions import committed_positions
+from flowlog.streams.transports.kafka import sender
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.transports import on_both_transports

@@ -14,8 +14,8 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.records import native
-from flowlog.streams.runtime.direct import group_input
-from flowlog.streams.runtime.direct.choice import choose_transport
+from flowlog.streams.transports.direct import group_input
+from flowlog.streams.transports.direct.choice import choose_transport
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
 PARTITIONS = 4

@@ -17,8 +17,8 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.runtime.kafka import abandoned_commits, group_input
-from flowlog.streams.runtime.kafka.sender import end_transaction_of
+from flowlog.streams.transports.kafka import abandoned_commits, group_input
+from flowlog.streams.transports.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER

@@ -24,12 +24,12 @@ from flowlog.client.topics import delete_topic
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.function_source import FunctionSource
-from flowlog.streams.runtime.admin import lost_offsets
-from flowlog.streams.runtime.admin.creating import create
+from flowlog.streams.control import lost_offsets
+from flowlog.streams.control.creating import create
+from flowlog.streams.ports import Committed, Polled
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
 from flowlog.streams.runtime.connectors.turn import Turn
-from flowlog.streams.runtime.kafka.sender import end_transaction_of
-from flowlog.streams.runtime.ports import Committed, Polled
+from flowlog.streams.transports.kafka.sender import end_transaction_of
 from tests.e2e.waiting import wait_until
 from tests.io.driving import Driver
 

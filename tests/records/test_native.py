@@ -17,7 +17,7 @@ from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.builder import build_batch
 from flowlog.records.native import codec
 from flowlog.records.record import Record
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.partitioner import partition_of
 from tests.records.fuzz import check_batch, fuzz, natively_read, run_sanitized
 from tests.records.malformed import GOOD, changed
 from tests.records.test_record_scan import RECORD_LISTS

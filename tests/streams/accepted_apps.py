@@ -4,8 +4,8 @@ import logging
 import re
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.runtime.memory.cluster import MemoryCluster
-from flowlog.streams.runtime.memory.views import create_topics
+from flowlog.streams.transports.memory.admin import create_topics
+from flowlog.streams.transports.memory.cluster import MemoryCluster
 from tests.streams.random_apps import RandomApp
 
 REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED", "DELETES_LOST")

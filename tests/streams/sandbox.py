@@ -1,7 +1,7 @@
 """The worker of `app.test()`, for tests that run its tasks one by one."""
 
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
-from flowlog.streams.runtime.memory.log import Message as Message
+from flowlog.streams.transports.memory.log import Message as Message
 
 
 class Sandbox(LockstepWorker):

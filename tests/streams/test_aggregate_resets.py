@@ -7,7 +7,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.partitioner import partition_of
 
 
 @dataclass

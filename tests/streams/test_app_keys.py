@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.runtime.queries.texts import key_field, key_from_text
-from flowlog.streams.runtime.tasks.key_spelling import read_key
+from flowlog.streams.key_warnings import read_key
+from flowlog.streams.queries.texts import key_field, key_from_text
 from flowlog.streams.serdes.resolve import key_serde_for
 
 ID = UUID("03fb5092-aaaa-4bbb-8ccc-0123456789ab")

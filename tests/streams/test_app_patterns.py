@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.streams.control.rebuild import refuse
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.runtime.versions.rebuild import refuse
 from flowlog.streams.topology.describe import describe
 from flowlog.streams.topology.patterns import pattern_of, with_changes
 from flowlog.streams.topology.topology import Match

@@ -10,7 +10,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, ResourceError, TopologyError
-from flowlog.streams.runtime.memory.machine import Killed
+from flowlog.streams.transports.memory.machine import Killed
 
 WAIT_S = 30
 

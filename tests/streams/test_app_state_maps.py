@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY
+from flowlog.streams.stored.changelog import INPUTS_KEY
 from tests.wire.samples import examples
 
 Action = tuple[str, int, int]

@@ -73,8 +73,8 @@ def test_async_functions_keep_the_order_of_their_input(ordered: Any) -> None:
         running -= 1
         return None if number == 4 else number * 10
 
-    from flowlog.streams.runtime.memory.log import Message
     from flowlog.streams.topology.topology import TaskId
+    from flowlog.streams.transports.memory.log import Message
 
     with app.test() as t:
         [task] = [t._worker.running()[TaskId(0, 0)]]
@@ -277,8 +277,8 @@ def test_setting_keys_without_saying_so_is_refused_when_it_happens() -> None:
 
 
 def test_messages_that_come_twice_around_a_rebalance_are_worked_on_once() -> None:
-    from flowlog.streams.runtime.memory.log import Message
     from flowlog.streams.topology.topology import TaskId
+    from flowlog.streams.transports.memory.log import Message
 
     app = fl.App("app")
     numbers, out = app.topic("numbers", value=int), app.topic("out", value=int)

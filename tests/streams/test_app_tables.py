@@ -16,7 +16,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.partitioner import partition_of
 
 
 @dataclass

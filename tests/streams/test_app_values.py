@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.streams.errors import ProcessingError, StateError
-from flowlog.streams.runtime.queries.texts import value_field
+from flowlog.streams.queries.texts import value_field
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import NotStorableError, with_round_trips
 

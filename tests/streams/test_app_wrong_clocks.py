@@ -12,9 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
+from flowlog.streams.progress.horizon import Horizon, TimeRules
 from flowlog.streams.progress.marks import read_mark
 from flowlog.streams.testing import START_MS as NOW
-from flowlog.streams.topology.horizon import Horizon, TimeRules
 from tests.streams.sandbox import Sandbox
 
 HOUR = 3_600_000

@@ -8,13 +8,13 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.rebuild import refuse
 from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.runtime.admin.inventory import Inventory
-from flowlog.streams.runtime.memory.views import MemoryView
-from flowlog.streams.runtime.versions.log import Versions
-from flowlog.streams.runtime.versions.rebuild import refuse
+from flowlog.streams.stored.versions import Versions
 from flowlog.streams.testing import START_MS
+from flowlog.streams.transports.memory.admin import MemoryView
 
 HOUR_MS = 3_600_000
 BUILDING, STOPPING, HANDOVER = (

@@ -10,10 +10,10 @@ import pytest
 import flowlog as fl
 from flowlog.streams.formats import NewerFormatError
 from flowlog.streams.progress.marks import pack_mark, read_mark
-from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
-from flowlog.streams.runtime.restoring.changelog import decode_inputs
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.state.rocks import RocksStore
+from flowlog.streams.stored.changelog import decode_inputs
+from flowlog.streams.stored.positions import TaskPosition, decode_position
 
 ID = UUID(int=7)
 

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.shipping import pack_app, unpack_app
+from flowlog.running.shipping import pack_app, unpack_app
 
 if TYPE_CHECKING:
     from decimal import Context as Missing

@@ -19,7 +19,7 @@ from google.protobuf import type_pb2
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, TopologyError
-from flowlog.streams.runtime.tasks import pipeline
+from flowlog.streams.runtime.steps import pipeline
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.testing import START_MS as NOW_MS
 from flowlog.streams.topology.topology import TaskId

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import flowlog as fl
+from flowlog.streams.api.stream import Stream
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.serdes.serde import BYTES, INT
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
-from flowlog.streams.stream import Stream
 from flowlog.streams.topology.nodes import OperatorNode, StoreNode
 from flowlog.streams.topology.wiring import wiring
 

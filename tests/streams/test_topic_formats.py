@@ -20,9 +20,9 @@ from flowlog.errors import ConfigError
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.schemas import Schema, head_of
 from flowlog.registry.types import parse
+from flowlog.running.shipping import pack_app, unpack_app
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.runtime.queries.texts import value_field
-from flowlog.streams.runtime.shipping import pack_app, unpack_app
+from flowlog.streams.queries.texts import value_field
 from tests.registry.serving import generated
 
 

@@ -13,7 +13,7 @@ from flowlog.client.configs import settings_of
 from flowlog.client.offsets import Partition, end_offsets, start_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic, topic_ids
-from flowlog.streams.runtime.kafka.ranges import read_ranges
+from flowlog.streams.transports.kafka.ranges import read_ranges
 from flowlog.testing.cluster_process import REPLICATED
 from tests.e2e.waiting import wait_until
 from tests.upgrade.releases import FIRST, SECOND, THIRD, TREE, WAIT_S, broker

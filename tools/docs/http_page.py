@@ -9,7 +9,7 @@ from typing import Any
 
 from starlette.routing import Route
 
-from flowlog.streams.runtime.queries import http_routes
+from flowlog.streams.runtime.serving import http_routes
 
 from .markdown import code, fenced, prose, table
 

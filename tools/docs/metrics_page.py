@@ -8,10 +8,10 @@ from flowlog.broker.metrics.catalogue import METRICS, OTHER, SERIES_MAX, Metric
 from flowlog.cli.monitoring.alerts import ALERTS
 from flowlog.client.group_offsets import PartitionLag
 from flowlog.client.offsets import Partition
-from flowlog.streams.runtime.activity.lag import LagCollector
-from flowlog.streams.runtime.activity.metrics import worker_registry
-from flowlog.streams.runtime.activity.report import Graph, GraphStep, StepReport, WorkerReport
-from flowlog.streams.runtime.connectors.status import ConnectorStatus
+from flowlog.streams.activity.connector_status import ConnectorStatus
+from flowlog.streams.activity.report import Graph, GraphStep, StepReport, WorkerReport
+from flowlog.streams.runtime.reporting.lag import LagCollector
+from flowlog.streams.runtime.reporting.metrics import worker_registry
 
 from .markdown import code, prose, table
 

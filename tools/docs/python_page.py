@@ -41,9 +41,9 @@ SECTIONS: Final = {
 }
 """The last part of the names of the modules whose objects each section shows."""
 REACHED: Final = {
-    "streams.runtime.worker_processes": ("Workers",),
-    "streams.stream": ("StreamFunction",),
-    "streams.table": ("TableFunction", "WindowedTableFunction"),
+    "running.worker_processes": ("Workers",),
+    "streams.api.stream": ("StreamFunction",),
+    "streams.api.table": ("TableFunction", "WindowedTableFunction"),
     "streams.reading": ("Scan", "LocalView", "LocalWindows"),
     "streams.testing": ("TopologyTestDriver", "Record"),
     "testing.connectors.checks": ("ConnectorReport",),

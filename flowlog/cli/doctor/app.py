@@ -15,10 +15,10 @@ from flowlog.cli.text import plural, short_duration, short_time
 from flowlog.cli.top import connector_rows
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import deleted_notes
-from flowlog.streams.runtime.activity.reading import read_app
-from flowlog.streams.runtime.activity.summary import AppActivity
-from flowlog.streams.runtime.admin.inventory import Inventory, take_inventory
-from flowlog.streams.runtime.admin.start_checks import late_sinks
+from flowlog.streams.activity.reading import read_app
+from flowlog.streams.activity.summary import AppActivity
+from flowlog.streams.control.inventory import Inventory, take_inventory
+from flowlog.streams.control.start_checks import late_sinks
 from flowlog.streams.runtime.readiness import STUCK
 from flowlog.streams.topology.topology import Topology
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from msgspec import structs
 
-from flowlog.streams.runtime.activity.report import Graph
-from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.streams.activity.report import Graph
+from flowlog.streams.activity.summary import AppActivity
 
 from ..context import Context
 from ..endpoints import Count, Limit, Name, paged

@@ -13,7 +13,7 @@ from flowlog.client.group_offsets import OffsetMove
 from flowlog.client.groups import GroupSummary, describe_group
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import parse_position
-from flowlog.streams.runtime.admin import group_reset
+from flowlog.streams.control import group_reset
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, PartitionNumber, paged

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from flowlog.base.text_values import plural
 from flowlog.client.cluster_admin import Problem
-from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.streams.activity.summary import AppActivity
 from flowlog.streams.runtime.readiness import STUCK
 
 from ..catalog import is_internal

@@ -10,10 +10,10 @@ from msgspec import Meta
 from flowlog.base.text_values import plural
 from flowlog.client.offsets import Partition, offset_ranges
 from flowlog.errors import FlowlogError
+from flowlog.streams.activity.report import Graph
+from flowlog.streams.control.inventory import members_of
+from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.dead_letters import Letter, select
-from flowlog.streams.runtime.activity.report import Graph
-from flowlog.streams.runtime.admin.inventory import members_of
-from flowlog.streams.runtime.admin.letters import AppLetters
 from flowlog.streams.topology.names import dlq_topic
 
 from ..context import Context

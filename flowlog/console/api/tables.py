@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 from msgspec import structs
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.streams.activity.summary import AppActivity
 from flowlog.web.events import KEEP_ALIVE_S
 
 from ..context import Context

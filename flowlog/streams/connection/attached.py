@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from flowlog.errors import FlowlogError
 
 if TYPE_CHECKING:
-    from flowlog.streams.runtime.runnable import RunnableApp
+    from flowlog.streams.runnable import RunnableApp
 
     from .connection import Connection
 

@@ -14,9 +14,9 @@ from flowlog.base.background import in_background
 from flowlog.errors import ConfigError
 from flowlog.registry.waiting import Pending, without_blocking
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.queries.in_step import is_in_step
+from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import Headers
-from flowlog.streams.runtime.queries.texts import Time
-from flowlog.streams.runtime.tasks.in_step import is_in_step
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 
@@ -30,7 +30,7 @@ from .sources import TableChanges, TopicRecords
 from .waiting import result_of
 
 if TYPE_CHECKING:
-    from flowlog.streams.runtime.queries.local import QueryService
+    from flowlog.streams.queries.local import QueryService
 
 
 def refuse_in_step(call: str, hint: str) -> None:

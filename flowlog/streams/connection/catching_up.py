@@ -16,16 +16,16 @@ from typing import Final
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.version_log import VersionLog
 from flowlog.streams.errors import NotHereError
-from flowlog.streams.runtime.kafka.cluster_view import KafkaView
-from flowlog.streams.runtime.kafka.version_log import VersionLog
-from flowlog.streams.runtime.queries.local import QueryService, ReadOptions
-from flowlog.streams.runtime.queries.query import Query
-from flowlog.streams.runtime.versions.log import role_of
+from flowlog.streams.queries.local import QueryService, ReadOptions
+from flowlog.streams.queries.query import Query
+from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.transports.kafka.admin import KafkaView
 
 from .following import Cursor, Offsets
 from .kafka import KafkaConnection

@@ -25,10 +25,10 @@ from flowlog.streams.errors import (
     VersionConflict,
 )
 from flowlog.streams.operators import command_records as records
+from flowlog.streams.partitioner import partition_of
+from flowlog.streams.queries.local import QueryService
+from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.reading import WAIT, Reader, encode_key, read_options
-from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.queries.local import QueryService
-from flowlog.streams.runtime.queries.texts import Time, time_span
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.nodes import DeciderNode
 

@@ -21,7 +21,7 @@ from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import TopicIdentity
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.queries.local import QueryService
 from flowlog.streams.topology.topology import Topology
 
 from .attached import not_connected_error

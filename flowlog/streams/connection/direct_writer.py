@@ -22,7 +22,7 @@ from flowlog.client.permissions import Permission
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.records.native import codec
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.partitioner import partition_of
 
 from .records import Sent
 from .writer import SETTINGS, full_error, timeout_error

@@ -20,11 +20,11 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.admin.topics import prepare_topics
-from flowlog.streams.runtime.direct.choice import choose_transport
-from flowlog.streams.runtime.queries.client import QueryClient
-from flowlog.streams.runtime.queries.remote import RoutedTables
-from flowlog.streams.runtime.runnable import RunnableApp
+from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.queries.client import QueryClient
+from flowlog.streams.queries.remote import RoutedTables
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.transports.direct.choice import choose_transport
 
 from .connection import Connection
 from .cursors import DirectCursor, KafkaCursor

@@ -12,9 +12,9 @@ from flowlog.base.background import new_future
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import TopicIdentity
+from flowlog.streams.partitioner import partition_of
+from flowlog.streams.queries.local import QueryService
 from flowlog.streams.records import Headers
-from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.queries.local import QueryService
 from flowlog.streams.topology.topology import Topology
 
 from .connection import Connection

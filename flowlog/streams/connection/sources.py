@@ -10,11 +10,11 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
+from flowlog.streams.queries.query import window_of
+from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.records import Windowed
-from flowlog.streams.runtime.queries.query import window_of
-from flowlog.streams.runtime.queries.texts import Time, time_span
-from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, STALE_AFTER_MS
 from flowlog.streams.state.entry import pack_value
+from flowlog.streams.stored.changelog import INPUTS_KEY, STALE_AFTER_MS
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import WINDOWS_END, split_span_store_key, split_store_key

@@ -15,11 +15,11 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
-from flowlog.streams.runtime.kafka.positions import END_UNKNOWN, TaskPosition
+from flowlog.streams.ports import BATCH_RECORDS, PartitionReader, TopicPart
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import END_UNKNOWN, TaskPosition
 
 from .links import Links
-from .ports import BATCH_RECORDS, PartitionReader, TopicPart
 from .step_runner import StepRunner
 
 log: Final = logging.getLogger("flowlog.streams.tasks")

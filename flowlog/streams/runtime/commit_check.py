@@ -13,12 +13,12 @@ from typing import Final
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.ports import GiveUp, GroupInput
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.topology import TaskId
 
 from .links import Links
-from .ports import GiveUp, GroupInput
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 

@@ -16,17 +16,23 @@ from msgspec.structs import replace
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError, TableMovingError
+from flowlog.streams.ports import (
+    OFFSET_UNKNOWN,
+    CommitRefusedError,
+    Committed,
+    GiveUp,
+    MetadataTooLargeError,
+)
 from flowlog.streams.progress.polls import Polls
-from flowlog.streams.runtime.kafka.positions import encode_position
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.stored.positions import encode_position
 from flowlog.streams.topology.topology import TaskId
 
 from .commit_check import CommitCheck, commits_ahead
 from .intake import Intake
 from .links import Links
-from .ports import OFFSET_UNKNOWN, CommitRefusedError, Committed, GiveUp, MetadataTooLargeError
 from .step_runner import StepRunner
 from .watchdog import BatchEndedError
 

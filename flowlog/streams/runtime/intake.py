@@ -6,6 +6,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
+from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.progress.inputs import MANY_MESSAGES, scale_for
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.progress.sizes import Sizes
@@ -15,7 +16,6 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .links import Links
-from .ports import BATCH_RECORDS, Polled, TopicPart
 
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import threading
 from dataclasses import dataclass
 
-from flowlog.streams.runtime.versions.guard import VersionGuard
+from flowlog.streams.ports import AppTopics, Clock, ClusterView, GroupInput, Output, TopicMatches
 
-from .ports import AppTopics, Clock, ClusterView, GroupInput, Output, TopicMatches
+from .version_guard import VersionGuard
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,15 +8,15 @@ from typing import Final
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import FlowlogError
+from flowlog.streams.ports import CommitRefusedError, Committed, TopicPart
 from flowlog.streams.progress.polls import Polls
-from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.topology import TaskId
 
 from .committer import REDONE, Committer
 from .intake import Intake
 from .links import Links
-from .ports import CommitRefusedError, Committed, TopicPart
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 

@@ -16,12 +16,12 @@ from weakref import WeakKeyDictionary
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.dead_letters import Letter, ReplayLog
+from flowlog.streams.ports import BATCH_RECORDS, PartitionReader, Transport, Work
 from flowlog.streams.runtime.tasks.replayer import place_of
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.names import replay_topic
 
 from .links import Links
-from .ports import BATCH_RECORDS, PartitionReader, Transport, Work
 from .step_runner import StepRunner
 
 log: Final = logging.getLogger("flowlog.streams.replays")

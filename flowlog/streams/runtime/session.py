@@ -9,16 +9,17 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
+from flowlog.streams.ports import Transport
 from flowlog.streams.progress.polls import Polls
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.calls.call_rate import share_of
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
-from flowlog.streams.runtime.tasks.call_rate import share_of
-from flowlog.streams.runtime.tasks.counters import Counters
+from flowlog.streams.runtime.results.counters import Counters
+from flowlog.streams.runtime.steps.pulse import Pulse
 from flowlog.streams.runtime.tasks.pace import OneByOne
-from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
-from flowlog.streams.runtime.versions.guard import VersionGuard
 from flowlog.streams.state.budget import StateMemory
 
 from .backfiller import Backfiller
@@ -28,12 +29,11 @@ from .intake import Intake
 from .links import Links
 from .lockstep_loop import LockstepLoop
 from .membership import Membership
-from .ports import Transport
 from .replays import Replays
-from .runnable import RunnableApp
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
+from .version_guard import VersionGuard
 from .watchdog import Watchdog
 
 COMMIT_INTERVAL_MS: Final = 100

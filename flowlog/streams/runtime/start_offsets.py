@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.ports import OFFSET_UNKNOWN, Committed
+from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
-
-from .ports import OFFSET_UNKNOWN, Committed
 
 
 class StartOffsets:

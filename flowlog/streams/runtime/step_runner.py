@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
-from flowlog.streams.runtime.tasks.call_pool import CallPool
+from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId

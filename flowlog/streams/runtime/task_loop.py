@@ -7,6 +7,7 @@ from typing import Final
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import TableMovingError
+from flowlog.streams.ports import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
@@ -17,7 +18,6 @@ from .committer import REDONE, Committer
 from .intake import Intake
 from .links import Links
 from .membership import Membership
-from .ports import BATCH_RECORDS, Polled
 from .replays import Replays
 from .step_runner import StepRunner
 from .timekeeper import Timekeeper

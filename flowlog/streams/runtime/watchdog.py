@@ -21,12 +21,12 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.waiting import this_thread
-from flowlog.streams.runtime.tasks.call_pool import CallPool
-from flowlog.streams.runtime.tasks.pulse import Pulse
+from flowlog.streams.ports import Transport, Work
+from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.steps.pulse import Pulse
 from flowlog.streams.topology.topology import TaskId
 
 from .links import Links
-from .ports import Transport, Work
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 

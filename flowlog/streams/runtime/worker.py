@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.logs import configure_logging
+from flowlog.base.own_process import rare_garbage_collection, stop_event, undone_in_children
 from flowlog.base.text_files import data_path
 from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, UNSUPPORTED, ClientError, is_transient
 from flowlog.client.group_offsets import PartitionLag, group_lag
@@ -26,21 +27,17 @@ from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, WorkerSettings, http_settings, worker_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
-from flowlog.streams.runtime.activity.report import WorkerReport
-from flowlog.streams.runtime.activity.reporter import Reporter
-from flowlog.streams.runtime.admin.matches import may_pass
+from flowlog.streams.activity.report import WorkerReport
+from flowlog.streams.control.matches import may_pass
+from flowlog.streams.queries.owners import Owners
+from flowlog.streams.queries.remote import RoutedTables
+from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import missing_snapshots, wait_for_snapshot
-from flowlog.streams.runtime.direct.choice import Choice, choose_transport
-from flowlog.streams.runtime.direct.group_input import InterpreterHeldError
-from flowlog.streams.runtime.direct.transport import DirectTransport
-from flowlog.streams.runtime.kafka.login_watch import LoginWatch
-from flowlog.streams.runtime.kafka.transport import KafkaTransport
-from flowlog.streams.runtime.queries.http_server import HttpServer
-from flowlog.streams.runtime.queries.owners import Owners
-from flowlog.streams.runtime.queries.remote import RoutedTables
+from flowlog.streams.runtime.reporting.reporter import Reporter
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.tasks.counters import TaskCounts
+from flowlog.streams.runtime.results.counters import TaskCounts
+from flowlog.streams.runtime.serving.http_server import HttpServer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import (
     DamagedStoreError,
@@ -52,11 +49,14 @@ from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.connectors import DeclaredSource
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.transports.direct.choice import Choice, choose_transport
+from flowlog.streams.transports.direct.group_input import InterpreterHeldError
+from flowlog.streams.transports.direct.transport import DirectTransport
+from flowlog.streams.transports.kafka.login_watch import LoginWatch
+from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
-from .process import rare_garbage_collection, stop_event, undone_in_children
 from .readiness import is_stuck, unready_reason
-from .runnable import RunnableApp
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
 

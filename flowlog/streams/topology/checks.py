@@ -14,10 +14,10 @@ from typing import Any, Final
 from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import Function, Parameter
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.typed_json import type_name
 
-from .functions import Function, Parameter
 from .nodes import Node, TableKeyNode
 
 Given = tuple[str, Any]

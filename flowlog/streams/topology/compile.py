@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import Dlq, OnError
+from flowlog.streams.progress.horizon import TimeRules
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
 
@@ -25,7 +26,6 @@ from .delays import (
     output_delay_ms,
 )
 from .fuse import Fuser
-from .horizon import TimeRules
 from .lookups import update_joined_tables_at_once
 from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, dlq_topic, repartition_topic

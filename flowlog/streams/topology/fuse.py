@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import Form
 from flowlog.streams.operators.command_records import is_replayed
 from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.progress.marks import with_time
@@ -35,7 +36,6 @@ from .deletes import (
     sends_deletes,
     with_delete,
 )
-from .functions import Form
 from .nodes import (
     AsOfJoinNode,
     FilterNode,

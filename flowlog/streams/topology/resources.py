@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import Parameter, annotations_of, parameters_of
 from flowlog.streams.records import UNSET
 
 from .checks import class_of, shown
-from .functions import Parameter, annotations_of, parameters_of
 from .nodes import Node
 
 Fakes = Mapping[Any, object]

@@ -13,7 +13,8 @@ from contextlib import suppress
 from types import FunctionType
 from typing import Any
 
-from .functions import signature_of
+from flowlog.streams.functions import signature_of
+
 from .topics import Topic
 
 

@@ -11,10 +11,10 @@ from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
+from flowlog.streams.functions import signature_of
 from flowlog.streams.records import timestamp_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
-from flowlog.streams.topology.functions import signature_of
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -10,10 +10,10 @@ from typing import Any, Final
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.command_records import AggregateTopics
+from flowlog.streams.progress.horizon import TimeRules
 
 from .connectors import DeclaredConnector
 from .delays import reaches
-from .horizon import TimeRules
 from .names import changelog_topic
 from .nodes import (
     DeciderNode,

@@ -11,7 +11,8 @@ from contextlib import suppress
 from types import CodeType, FunctionType
 from zlib import crc32
 
-from .functions import Function
+from flowlog.streams.functions import Function
+
 from .nodes import (
     Node,
     SinkNode,

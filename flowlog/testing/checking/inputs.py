@@ -8,16 +8,16 @@ from datetime import datetime
 from typing import Any, TypeVar
 
 from flowlog.errors import ConfigError
+from flowlog.streams.api.table import GlobalTable, Table
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.records import Headers, Rec, Tombstone, rec, timestamp_ms_of
-from flowlog.streams.runtime.memory.cluster import START_MS
-from flowlog.streams.runtime.tasks.outputs import OutRow
-from flowlog.streams.table import GlobalTable, Table
+from flowlog.streams.runtime.results.outputs import OutRow
 from flowlog.streams.testing import _topic_of
 from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.memory.cluster import START_MS
 
 K = TypeVar("K")
 V = TypeVar("V")

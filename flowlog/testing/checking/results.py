@@ -10,9 +10,8 @@ from typing import Any, Final, Literal
 from flowlog.base.logs import shortened
 from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.operators.command_records import COMMAND_OFFSET
+from flowlog.streams.queries.query import Query
 from flowlog.streams.records import Windowed
-from flowlog.streams.runtime.memory.log import Message
-from flowlog.streams.runtime.queries.query import Query
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.nodes import (
     FoldNode,
@@ -23,6 +22,7 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
 )
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.memory.log import Message
 from flowlog.testing.workers import WorkerSimulation
 
 SHOWN_RECORDS: Final = 3

@@ -12,13 +12,13 @@ from itertools import count
 from typing import Final, Literal
 
 from flowlog.errors import ConfigError
-from flowlog.streams.runtime.memory.cluster import START_MS, VirtualClock
+from flowlog.streams.queries.local import QueryService
+from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.runtime.queries.local import QueryService
-from flowlog.streams.runtime.runnable import RunnableApp
-from flowlog.streams.runtime.tasks.outputs import BY_KEY
+from flowlog.streams.runtime.results.outputs import BY_KEY
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.memory.cluster import START_MS, VirtualClock
 from flowlog.testing.workers import QUIET_S, WORKERS_MAX, Faults, WorkerSimulation
 
 from .inputs import Advance, Send

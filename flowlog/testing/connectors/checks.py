@@ -21,10 +21,10 @@ from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.errors import ConfigError
-from flowlog.streams.app import App
+from flowlog.streams.api.app import App
 from flowlog.streams.connectors.function_source import FunctionSource
+from flowlog.streams.control.creating import create
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.runtime.admin.creating import create
 
 from .faults import Rig, Target, plan
 from .traps import TrappedSink, TrappedSource

@@ -20,7 +20,7 @@ from typing import Any, Final
 from flowlog.base.logs import configure_logging
 from flowlog.base.processes import ChildProcess, python_command
 from flowlog.config.sections import HttpSettings
-from flowlog.streams.runtime.shipping import unpack_with_properties
+from flowlog.running.shipping import unpack_with_properties
 from flowlog.streams.runtime.worker import Worker
 
 from .traps import FROZEN, TRAP, Moment

@@ -30,7 +30,7 @@ from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.order import ReorderDelay, TopicOrder
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.writers import Writers
-from flowlog.streams.runtime.memory.log import Message
+from flowlog.streams.transports.memory.log import Message
 
 TOPIC = "orders-by-customer"
 

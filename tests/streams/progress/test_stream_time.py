@@ -14,10 +14,10 @@ from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.progress.writers import WRITERS_MAX
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.memory.log import Message
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.progress import plan_progress
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.transports.memory.log import Message
 
 TOPIC = "clicks-by-page"
 

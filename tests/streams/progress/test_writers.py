@@ -17,7 +17,7 @@ from flowlog.streams.progress.marks import (
 )
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.writers import Writers
-from flowlog.streams.runtime.memory.log import Message
+from flowlog.streams.transports.memory.log import Message
 
 
 def mark(writer: int, time_ms: int, state: int = BEHIND, offset: int = 0) -> Message:

@@ -2,19 +2,19 @@
 
 from math import inf
 
+from flowlog.streams.ports import CommitRefusedError, Committed
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import read_mark
 from flowlog.streams.progress.timing import Timing
-from flowlog.streams.runtime.kafka.positions import decode_position, encode_position
-from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.disk import Disk
-from flowlog.streams.runtime.memory.log import Transaction
-from flowlog.streams.runtime.memory.views import create_topics
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.runtime.ports import CommitRefusedError, Committed
 from flowlog.streams.runtime.readiness import unready_reason
-from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.stored.positions import decode_position, encode_position
+from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.transports.memory.admin import create_topics
+from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.streams.transports.memory.log import Transaction
 
 ROW = b"k", b"1", 5, None, None
 

@@ -10,7 +10,7 @@ import flowlog as fl
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime.memory.calls import SteppedCalls
 from flowlog.streams.runtime.step_runner import FINISH_S
-from flowlog.streams.runtime.tasks import look_ahead
+from flowlog.streams.runtime.steps import look_ahead
 
 from .stepped_worker import SteppedWorker, refusal
 

@@ -12,18 +12,18 @@ import pytest
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
+from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.start_checks import doubts, problems
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.ports import CommitRefusedError
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.timing import Timing
-from flowlog.streams.runtime.admin.inventory import Inventory
-from flowlog.streams.runtime.admin.start_checks import doubts, problems
-from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.disk import Disk
-from flowlog.streams.runtime.memory.log import Transaction
-from flowlog.streams.runtime.memory.machine import Killed
-from flowlog.streams.runtime.memory.views import MemoryView, create_topics
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.runtime.ports import CommitRefusedError
+from flowlog.streams.transports.memory.admin import MemoryView, create_topics
+from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.streams.transports.memory.log import Transaction
+from flowlog.streams.transports.memory.machine import Killed
 
 KEYS = "abcde"
 PARTITIONS = 2

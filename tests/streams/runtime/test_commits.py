@@ -5,11 +5,11 @@ import pytest
 import flowlog as fl
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError, TableMovingError
+from flowlog.streams.ports import BATCH_RECORDS, Committed
 from flowlog.streams.progress.marks import IDLE, pack_mark
 from flowlog.streams.runtime import committer, step_runner, task_loop
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.ports import BATCH_RECORDS, Committed
 from flowlog.streams.runtime.readiness import is_stuck
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.small_apps import FIRST, SECOND, counting, rekeying
 from tests.streams.runtime.stepped_worker import refusal

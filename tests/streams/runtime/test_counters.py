@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.ports import CommitRefusedError
-from flowlog.streams.runtime.tasks.counters import StepCounts
+from flowlog.streams.ports import CommitRefusedError
+from flowlog.streams.runtime.results.counters import StepCounts
 from flowlog.streams.topology.topology import TaskId
 
 FIRST, TASK = ("in", 0), TaskId(0, 0)

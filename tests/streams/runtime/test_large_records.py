@@ -8,9 +8,9 @@ import flowlog as fl
 from flowlog.streams.progress import inputs
 from flowlog.streams.progress.marks import BEHIND, pack_mark, signature
 from flowlog.streams.progress.sizes import Sizes
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.memory.log import Message
-from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.stored.versions import Versions
+from flowlog.streams.transports.memory.log import Message
 from tests.streams.runtime.small_apps import FIRST, OTHER
 
 LIMIT = inputs.MANY_BYTES

@@ -13,8 +13,8 @@ import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings, parse_bootstrap
 from flowlog.client.users import UserAdmin
-from flowlog.streams.runtime.kafka import login_watch
 from flowlog.streams.runtime.worker import Worker
+from flowlog.streams.transports.kafka import login_watch
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.gate.users import GUARDED
 from tests.broker.security.secured import Keys

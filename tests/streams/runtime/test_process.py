@@ -56,7 +56,7 @@ def test_a_step_can_use_multiprocessing(flowlog_broker, tmp_path) -> None:
 
 SIGNAL_AT_EACH_CALL = """
 import itertools, signal, sys
-from flowlog.streams.runtime.process import stop_event
+from flowlog.base.own_process import stop_event
 
 def signal_at(calls_left):
     def count(*_):
@@ -82,7 +82,7 @@ def test_a_signal_at_any_moment_of_a_wait_sets_the_event() -> None:
 
 SIGNAL_IN_ANOTHER_THREAD = """
 import signal, threading
-from flowlog.streams.runtime.process import stop_event
+from flowlog.base.own_process import stop_event
 
 with stop_event() as stop:
     threading.Timer(0.1, signal.raise_signal, [signal.SIGTERM]).start()

@@ -4,9 +4,9 @@ import pytest
 
 from flowlog.client.errors import ClientError
 from flowlog.streams.runtime import intake
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.memory.log import Transaction
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.transports.memory.log import Transaction
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining
 from tests.streams.runtime.stepped_worker import refusal
 

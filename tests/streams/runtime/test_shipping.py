@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.runtime.shipping import pack_app, unpack_app
+from flowlog.running.shipping import pack_app, unpack_app
 
 PROGRAM = """
 import enum, sys
@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 import msgspec
 import flowlog as fl
-from flowlog.streams.runtime.shipping import pack_app
+from flowlog.running.shipping import pack_app
 
 class Size(enum.Enum):
     SMALL = "s"
@@ -56,7 +56,7 @@ sys.stdout.buffer.write(pack_app(app))
 """
 ELSEWHERE = """
 import sys
-from flowlog.streams.runtime.shipping import unpack_app
+from flowlog.running.shipping import unpack_app
 
 app = unpack_app(sys.stdin.buffer.read())
 orders, items = app.topics["orders"], app.topics["items"]

@@ -11,9 +11,9 @@ from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime import intake, step_runner
-from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.task_loop import POLL_RECORDS
-from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 

@@ -14,8 +14,8 @@ import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.streams.runtime import watchdog
 from flowlog.streams.runtime.readiness import is_stuck
-from flowlog.streams.runtime.threads import WorkThread
 from flowlog.streams.runtime.watchdog import CallTooLongError
+from flowlog.streams.transports.threads import WorkThread
 
 
 @pytest.mark.parametrize(("is_stopping", "said"), [(False, "timeout?"), (True, "worker stops")])

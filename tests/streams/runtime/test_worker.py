@@ -10,17 +10,17 @@ from unittest.mock import ANY, Mock
 import pytest
 
 import flowlog as fl
+from flowlog.base import own_process as process
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.runtime import process
 from flowlog.streams.runtime import worker as module
-from flowlog.streams.runtime.kafka.positions import decode_position
-from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.disk import Disk
-from flowlog.streams.runtime.memory.transport import MemoryTransport
+from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.streams.transports.memory.transport import MemoryTransport
 from tests.streams.runtime.small_apps import counting
 from tests.streams.runtime.stepped_worker import ROW
 
@@ -99,7 +99,7 @@ def test_a_worker_that_fails_at_its_start_leaves_nothing_open(monkeypatch, faili
     run = Run(monkeypatch, counting(), standbys=True)
     fail = Mock(side_effect=ClientError("no", code="NOT_ALLOWED"))
     if failing == "subscribe":
-        monkeypatch.setattr("flowlog.streams.runtime.memory.readers.MemoryInput.subscribe", fail)
+        monkeypatch.setattr("flowlog.streams.transports.memory.readers.MemoryInput.subscribe", fail)
     else:
         monkeypatch.setattr(run.transport, failing, fail)
     with pytest.raises(ClientError):

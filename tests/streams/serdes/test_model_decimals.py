@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import flowlog as fl
-from flowlog.streams.runtime.shipping import pack_app, unpack_app
+from flowlog.running.shipping import pack_app, unpack_app
 from flowlog.streams.serdes.resolve import serde_for
 
 LONG = "12345678901234567890.12"

@@ -53,7 +53,7 @@ BUGS = {
     ),
     # Restore
     "a restore skips deletes": Bug(
-        "runtime.restoring.changelog:Restoring.apply",
+        "stored.changelog:Restoring.apply",
         "rows.items()",
         "[row for row in rows.items() if row[1] is not None]",
         10,

@@ -1,10 +1,10 @@
 """Stands in for `flowlog app rebuild` in a simulation. The decisions are those of `next_step`."""
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.runtime.kafka.positions import decode_position
-from flowlog.streams.runtime.memory.views import MemoryVersions
-from flowlog.streams.runtime.versions import rebuild
-from flowlog.streams.runtime.versions.rebuild import Progress, ProgressPair
+from flowlog.streams.control import rebuild
+from flowlog.streams.control.rebuild import Progress, ProgressPair
+from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.transports.memory.admin import MemoryVersions
 
 TRIES_MAX = 4
 

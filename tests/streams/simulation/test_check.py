@@ -14,7 +14,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.runtime.memory.output import MemoryOutput
+from flowlog.streams.transports.memory.output import MemoryOutput
 from tests.streams.accepted_apps import accepted_app
 
 ORDERS = [fl.rec(total, key=key) for total, key in zip(range(1, 7), "abcabc", strict=True)]

@@ -12,8 +12,8 @@ from flowlog.streams.connectors.protocols import BadRow
 from flowlog.streams.dead_letters import StepInput
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.on_error import STOP, Dlq
-from flowlog.streams.runtime.ports import Output
-from flowlog.streams.runtime.tasks.failures import dead_letter
+from flowlog.streams.ports import Output
+from flowlog.streams.runtime.results.failures import dead_letter
 from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.names import dlq_topic
 

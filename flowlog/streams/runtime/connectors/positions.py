@@ -19,8 +19,8 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import ids_differ, topic_ids
 from flowlog.streams.connectors.protocols import ConnectorError
-from flowlog.streams.runtime.admin.creating import create
-from flowlog.streams.runtime.ports import Output
+from flowlog.streams.control.creating import create
+from flowlog.streams.ports import Output
 from flowlog.streams.topology.connectors import DeclaredSource
 
 _CLAIM: Final = b""

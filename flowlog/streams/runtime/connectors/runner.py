@@ -17,17 +17,17 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
 from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
-from flowlog.streams.runtime.kafka.connector_member import ConnectorMember
-from flowlog.streams.runtime.ports import CommitRefusedError
-from flowlog.streams.runtime.tasks.failures import line_of_user
+from flowlog.streams.ports import CommitRefusedError
+from flowlog.streams.runtime.results.failures import line_of_user
 from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
 
 from .endpoint import Endpoint
+from .member import ConnectorMember
 from .positions import prepare_positions
 from .sinking import run_sink
 from .sourcing import run_source
-from .status import ConnectorStatus, member_client_id
 from .turn import Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")

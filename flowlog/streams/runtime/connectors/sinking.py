@@ -11,6 +11,7 @@ from typing import Any, Final
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
 from flowlog.client.topics import ids_differ, request_deletion, topic_ids
+from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connectors.protocols import (
     BadRow,
     BadRowError,
@@ -21,13 +22,12 @@ from flowlog.streams.connectors.protocols import (
     SinkWriter,
 )
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.runtime.kafka.connector_member import ConnectorMember
-from flowlog.streams.runtime.kafka.sender import KafkaSender
-from flowlog.streams.runtime.ports import CommitRefusedError, Committed, Output, Polled
+from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.transports.kafka.sender import KafkaSender
 
 from .bad_rows import NOT_THE_ROW, set_aside
-from .status import ConnectorStatus
+from .member import ConnectorMember
 from .turn import POLL_S, Turn
 
 POLL_RECORDS: Final = 10_000

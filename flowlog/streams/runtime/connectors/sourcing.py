@@ -10,19 +10,19 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
 from flowlog.streams.on_error import Dlq
+from flowlog.streams.ports import CommitRefusedError, Output
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.runtime.kafka.sender import KafkaSender, TransactionalSender
-from flowlog.streams.runtime.ports import CommitRefusedError, Output
-from flowlog.streams.runtime.tasks.outputs import OutRow
+from flowlog.streams.runtime.results.outputs import OutRow
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.transports.kafka.sender import KafkaSender, TransactionalSender
 
 from .bad_rows import NOT_THE_ROW, set_aside
 from .endpoint import Endpoint
 from .positions import Positions
-from .status import ConnectorStatus
 from .turn import Turn
 
 BACKLOG_COMMIT_S: Final = 0.5

@@ -7,7 +7,8 @@ import time
 from typing import Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.streams.runtime.kafka.connector_member import ConnectorMember
+
+from .member import ConnectorMember
 
 POLL_S: Final = 0.1
 

@@ -7,10 +7,9 @@ import threading
 from collections.abc import Sequence
 from typing import Final
 
-from flowlog.streams.runtime.tasks.call_pool import Call, CallPool
+from flowlog.streams.runtime.calls.call_pool import Call, CallPool
 from flowlog.streams.topology.nodes import MapNode
-
-from .machine import Machine
+from flowlog.streams.transports.memory.machine import Machine
 
 CHECK_S: Final = 0.05
 

@@ -10,8 +10,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.dead_letters import Letter, ReplayLog, letters_of, request
 from flowlog.streams.topology.names import name_and_version, replay_topic
 from flowlog.streams.topology.topology import Topology
-
-from .cluster import MemoryCluster
+from flowlog.streams.transports.memory.cluster import MemoryCluster
 
 
 class MemoryLetters:

@@ -14,28 +14,27 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.start_checks import problems
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin.inventory import Inventory
-from flowlog.streams.runtime.admin.start_checks import problems
+from flowlog.streams.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.lockstep_loop import LockstepLoop
-from flowlog.streams.runtime.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.session import Session, SessionOptions
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
-from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.topology.names import dlq_topic, replay_topic
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
-
-from .cluster import MemoryCluster, VirtualClock
-from .log import Log, Message
-from .machine import Killed, Point
-from .output import BufferedOutput
-from .transport import MemoryTransport
-from .views import MemoryView, create_topics
+from flowlog.streams.transports.memory.admin import MemoryView, create_topics
+from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
+from flowlog.streams.transports.memory.log import Log, Message
+from flowlog.streams.transports.memory.machine import Killed, Point
+from flowlog.streams.transports.memory.output import BufferedOutput
+from flowlog.streams.transports.memory.transport import MemoryTransport
 
 ALL: Final = 2**31
 

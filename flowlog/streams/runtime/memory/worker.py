@@ -6,14 +6,14 @@ import threading
 from collections.abc import Callable
 
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.runnable import RunnableApp
+from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from flowlog.streams.state.budget import StateMemory
+from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.streams.transports.memory.machine import Killed
+from flowlog.streams.transports.memory.transport import MemoryTransport
 
-from .cluster import MemoryCluster
 from .disk import Disk
-from .machine import Killed
-from .transport import MemoryTransport
 
 
 class MemoryWorker:

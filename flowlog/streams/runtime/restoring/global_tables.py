@@ -14,16 +14,9 @@ from flowlog.client.offsets import Partition
 from flowlog.client.topics import TopicIdentity
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.ports import (
-    Background,
-    ClusterView,
-    Polled,
-    TopicPart,
-    Transport,
-    Work,
-)
-from flowlog.streams.runtime.tasks.key_spelling import MissedKeys, SpellingCheck
+from flowlog.streams.key_warnings import MissedKeys, SpellingCheck
+from flowlog.streams.partitioner import partition_of
+from flowlog.streams.ports import Background, ClusterView, Polled, TopicPart, Transport, Work
 from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.topology.nodes import GlobalTableNode
 from flowlog.streams.topology.topics import Topic

@@ -14,12 +14,11 @@ from typing import Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.runtime.ports import ClusterView, TopicPart, Transport, Work
+from flowlog.streams.ports import ClusterView, TopicPart, Transport, Work
 from flowlog.streams.state.store import Store
+from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
-
-from .changelog import Restoring, start_over, start_over_if_stale
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 

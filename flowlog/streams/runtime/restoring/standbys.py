@@ -22,7 +22,7 @@ from flowlog.assignors.standby_assignment import inheritance
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.ports import (
+from flowlog.streams.ports import (
     Background,
     ClusterView,
     PartitionReader,
@@ -32,10 +32,9 @@ from flowlog.streams.runtime.ports import (
     Work,
 )
 from flowlog.streams.state.store import Store
+from flowlog.streams.stored.changelog import Restoring, start_over_if_stale
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
-
-from .changelog import Restoring, start_over_if_stale
 
 log: Final = logging.getLogger("flowlog.streams.standby")
 

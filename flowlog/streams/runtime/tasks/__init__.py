@@ -1,0 +1,1 @@
+"""A task from its assignment to its commits: its stores, inputs, backfills and replays."""

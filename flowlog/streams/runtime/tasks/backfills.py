@@ -18,9 +18,9 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.operators import command_records
 from flowlog.streams.operators.decider import SNAPSHOTS, EventMessage
-from flowlog.streams.runtime.kafka.positions import END_UNKNOWN, Backfill, TaskPosition
-from flowlog.streams.runtime.refusals import cannot_backfill
+from flowlog.streams.refusals import cannot_backfill
 from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.topology.backfill import (
     Path,
     compile_path,
@@ -32,7 +32,8 @@ from flowlog.streams.topology.nodes import DeciderNode, Node
 from flowlog.streams.topology.topology import Source
 
 if TYPE_CHECKING:
-    from .pipeline import TimeArguments
+    from flowlog.streams.runtime.steps.pipeline import TimeArguments
+
     from .task import Task
 
 

@@ -16,10 +16,10 @@ from typing import Final
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
+from flowlog.streams.ports import ClusterView
 from flowlog.streams.progress.plan import TaskName
 from flowlog.streams.progress.timing import TIMING
-from flowlog.streams.runtime.kafka.positions import decode_position
-from flowlog.streams.runtime.ports import ClusterView
+from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .task import Task

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import structs
 
-from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import SubTopology
 
 JUMPS_KEPT: Final = 4

@@ -13,12 +13,11 @@ from itertools import islice
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.partitioner import PARTITIONERS, partition_by_crc32, partition_of
+from flowlog.streams.key_warnings import KeySpellings
+from flowlog.streams.partitioner import PARTITIONERS, partition_by_crc32, partition_of
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.topology import Topology
-
-from .key_spelling import KeySpellings
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

@@ -11,11 +11,13 @@ from msgspec import UNSET
 
 from flowlog.client.records import Headers
 from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput
+from flowlog.streams.functions import Form
 from flowlog.streams.progress.marks import HEADER as TIME_HEADER
+from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
+from flowlog.streams.runtime.steps.pipeline import Pipeline, TimeArguments
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.deletes import DELETE_HEADER
-from flowlog.streams.topology.functions import Form
 from flowlog.streams.topology.names import name_and_version, replay_topic
 from flowlog.streams.topology.nodes import KeyNode, MapNode, Node, SinkNode, SourceNode
 from flowlog.streams.topology.replay import (
@@ -27,9 +29,6 @@ from flowlog.streams.topology.replay import (
 )
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, Topology
-
-from .pipeline import Pipeline, TimeArguments
-from .step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
 
 log: Final = logging.getLogger("flowlog.streams.replays")
 

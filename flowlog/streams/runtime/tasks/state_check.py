@@ -16,13 +16,12 @@ from msgspec import structs
 from flowlog.client.errors import ClientError
 from flowlog.client.topics import ids_differ, known_id
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position, last_definition
-from flowlog.streams.runtime.ports import Committed
-from flowlog.streams.runtime.refusals import offsets_moved, replaced
-from flowlog.streams.runtime.restoring.changelog import start_over
-from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
+from flowlog.streams.ports import Committed
+from flowlog.streams.refusals import offsets_moved, replaced
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.stored.changelog import start_over
+from flowlog.streams.stored.positions import TaskPosition, decode_position, last_definition
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
     DeciderNode,
@@ -34,6 +33,8 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId, Topology
+
+from .first_stores import adopt_first_store
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

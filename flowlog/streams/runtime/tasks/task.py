@@ -17,24 +17,24 @@ from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.table_input import FoldedInput, TableInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
-from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.results.counters import Counters
+from flowlog.streams.runtime.steps.pipeline import Pipeline
+from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.task_calls import may_query
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.store import Store
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.nodes import SourceNode, TableSourceNode
 from flowlog.streams.topology.progress import plan_progress
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 
 from .backfills import Backfills
-from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
-from .counters import Counters
-from .pipeline import Pipeline
-from .pulse import Pulse
 from .replayer import Replayer
-from .task_calls import may_query
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 

@@ -18,24 +18,24 @@ from msgspec import structs
 
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.ports import Committed, TopicPart
+from flowlog.streams.ports import Committed, TopicPart
+from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
+from flowlog.streams.runtime.results.counters import Counters
+from flowlog.streams.runtime.steps.pulse import Pulse
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.stored.start_position import start_position
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
     StoreNode,
 )
 from flowlog.streams.topology.topology import TaskId, Topology
 
-from .call_pool import CallPool
 from .copartitioning import PlacementCheck
-from .counters import Counters
-from .pulse import Pulse
-from .start_position import start_position
 from .state_check import Start, StateCheck
 from .task import Task
 

@@ -16,11 +16,11 @@ from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TimeAheadError
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.operators.timers import source_message
+from flowlog.streams.progress.horizon import DAY_MS, Horizon, TimeRules
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds, time_text, unit_advice
 from flowlog.streams.topology.delays import is_awaited
-from flowlog.streams.topology.horizon import DAY_MS, Horizon, TimeRules
 from flowlog.streams.topology.nodes import Node, SourceNode, TableSourceNode
 from flowlog.streams.topology.segment import Gate
 from flowlog.streams.topology.topology import Source

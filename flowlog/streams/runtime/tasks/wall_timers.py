@@ -9,8 +9,7 @@ from typing import Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.progress.waits import Wait
-
-from .pipeline import Pipeline
+from flowlog.streams.runtime.steps.pipeline import Pipeline
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

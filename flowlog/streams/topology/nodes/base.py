@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, is_dataclass, replace
 from typing import Any
 
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.functions import Form, Function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.operator import Operator, Results, Table
 from flowlog.streams.operators.schedule import Schedule
@@ -21,7 +22,6 @@ from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, prefix_end
-from flowlog.streams.topology.functions import Form, Function
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.stored import find_windows

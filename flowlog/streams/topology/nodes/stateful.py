@@ -10,6 +10,7 @@ from typing import Any
 from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.functions import Form, Function, Parameter
 from flowlog.streams.operators.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.fold import Bind
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
@@ -20,7 +21,6 @@ from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTime
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.functions import Form, Function, Parameter
 
 from .base import FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.streams.call_options import CallOptions
+from flowlog.streams.functions import Form
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.functions import Form
 from flowlog.streams.topology.topics import Topic
 
 from .base import FunctionNode, Node, StoreNode

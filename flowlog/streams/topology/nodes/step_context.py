@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from flowlog.streams.context import Ctx, Send
+from flowlog.streams.functions import Parameter
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnFailure
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.functions import Parameter
 
 if TYPE_CHECKING:
     from .base import Node, OperatorNode

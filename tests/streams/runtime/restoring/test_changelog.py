@@ -13,9 +13,9 @@ from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.builder import build_batch
 from flowlog.records.native import codec
 from flowlog.records.record import Record
-from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, Restoring, encode_inputs
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.rocks import RocksStore
+from flowlog.streams.stored.changelog import INPUTS_KEY, Restoring, encode_inputs
 
 
 def native(records):

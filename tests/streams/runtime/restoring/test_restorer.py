@@ -12,8 +12,6 @@ import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.kafka.transport import KafkaTransport
-from flowlog.streams.runtime.restoring.changelog import STALE_AFTER_MS
 from flowlog.streams.runtime.restoring.restorer import (
     RestoreJob,
     Restorer,
@@ -23,7 +21,9 @@ from flowlog.streams.runtime.restoring.restorer import (
 )
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
+from flowlog.streams.stored.changelog import STALE_AFTER_MS
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 
 def test_keys_are_in_order_also_where_a_few_are_not() -> None:

@@ -15,8 +15,8 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.progress import inputs
 from flowlog.streams.progress.polls import Recency
-from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs, tasks_behind
+from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.sandbox import Sandbox
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.tasks.copartitioning import FEW, CopartitionCheck, KeySample
 
 SAMPLE = 20

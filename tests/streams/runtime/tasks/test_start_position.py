@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 import flowlog as fl
-from flowlog.streams.runtime.admin.inventory import Inventory
-from flowlog.streams.runtime.admin.start_checks import doubts
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.tasks.start_position import start_position
+from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.start_checks import doubts
 from flowlog.streams.runtime.tasks.state_check import Start
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.stored.start_position import start_position
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 KEYED = "app-keyed-repartition"

@@ -11,17 +11,17 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.base.clock import SystemClock
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
-from flowlog.streams.runtime.memory.log import Message
-from flowlog.streams.runtime.ports import Committed
-from flowlog.streams.runtime.restoring.changelog import start_over
+from flowlog.streams.ports import Committed
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
+from flowlog.streams.stored.changelog import start_over
+from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.transports.memory.log import Message
 
 
 class EndingRestorer:

@@ -1,0 +1,223 @@
+"""`Client`: the blocking calls, for scripts and threaded servers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+from flowlog.base.extras import require
+from flowlog.errors import ConfigError
+from flowlog.streams.api.event_sourcing import TIMEOUT, Aggregate
+from flowlog.streams.api.stream import Topic
+from flowlog.streams.api.table import Table, WindowedTable
+from flowlog.streams.connection.calls import catching_up
+from flowlog.streams.connection.commands import HistoryEntry, Outcome, commands_of
+from flowlog.streams.connection.connection import Connection
+from flowlog.streams.connection.feeds import BlockingFeed
+from flowlog.streams.connection.kafka import KafkaConnection
+from flowlog.streams.connection.records import Record, Sent
+from flowlog.streams.connection.sending import encode_record, send_record
+from flowlog.streams.connection.sources import TableChanges, TopicRecords
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.queries.local import QueryService
+from flowlog.streams.queries.remote import RoutedTables
+from flowlog.streams.queries.texts import Time
+from flowlog.streams.reading import WAIT, Reader, read_options
+from flowlog.streams.records import Headers, Tombstone, Windowed
+
+if TYPE_CHECKING:
+    import polars
+
+    from flowlog.streams.runnable import RunnableApp
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+Readable = Topic[Any, Any] | Table[Any, Any] | WindowedTable[Any, Any]
+
+
+class Client:
+    """What `with app.connect() as client:` gives. Any thread may use it."""
+
+    def __init__(self, app: RunnableApp, connection: Connection) -> None:
+        self._app = app
+        self._connection = connection
+
+    def send(
+        self,
+        topic: Topic[K, V],
+        value: V | type[Tombstone],
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+    ) -> Sent:
+        """See `Topic.send`."""
+        self._check(topic, Topic, "a topic")
+        record = encode_record(topic, value, key, timestamp, headers)
+        return send_record(self._connection, topic, record).result()
+
+    def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:
+        """See `App.caught_up`."""
+        self._connection.check_open()
+        timeout_s = to_ms(timeout) / 1000
+        if isinstance(self._connection, KafkaConnection):
+            with catching_up(self._connection, self._queries(), timeout_s, sinks=sinks) as done:
+                done.result(timeout_s)
+
+    @overload
+    def get(
+        self, table: Table[K, V], key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> V | None: ...
+    @overload
+    def get(
+        self, table: Aggregate[K, V], key: K, *, at: Time | None = None, version: int | None = None
+    ) -> V: ...
+    def get(
+        self,
+        table: Table[K, V] | Aggregate[K, V],
+        key: K,
+        *,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+        at: Time | None = None,
+        version: int | None = None,
+    ) -> V | None:
+        """See `Table.get` and `Aggregate.get`."""
+        self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
+        if isinstance(table, Aggregate):
+            calls = commands_of(self._connection, table._node)
+            state: V = calls.get(key, at, version, self._queries)
+            return state
+        if at is not None or version is not None:
+            raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
+        reader = Reader[K, V](table._as_node(), self._queries())
+        row = next(reader.queries.find(reader.query(key), read_options(wait, stale_ok)), None)
+        return None if row is None else reader.value(row)
+
+    def execute(
+        self,
+        aggregate: Aggregate[K, V],
+        key: K,
+        command: object,
+        *,
+        id: str | None = None,
+        expected_version: int | None = None,
+        timeout: Duration = TIMEOUT,
+    ) -> Outcome[V]:
+        """See `Aggregate.execute`."""
+        self._check(aggregate, Aggregate, "an aggregate")
+        calls = commands_of(self._connection, aggregate._node)
+        request = calls.request(key, command, id, expected_version)
+        return calls.execute(request, to_ms(timeout) / 1000)
+
+    def history(self, aggregate: Aggregate[K, Any], key: K) -> Iterator[HistoryEntry]:
+        """See `Aggregate.history`."""
+        self._check(aggregate, Aggregate, "an aggregate")
+        return commands_of(self._connection, aggregate._node).history(key)
+
+    def subscribe(
+        self, topic: Topic[K, V], *, start: Time = "now", timeout: Duration | None = None
+    ) -> BlockingFeed[Record[K, V]]:
+        """See `Topic.subscribe`. After `timeout` without a record, `next` raises TimeoutError."""
+        self._check(topic, Topic, "a topic")
+        source = TopicRecords(topic, start, self._connection.now_ms())
+        return BlockingFeed(self._connection, source, source.decode, timeout)
+
+    @overload
+    def changes(
+        self, table: Table[K, V], *, snapshot: bool = False, timeout: Duration | None = None
+    ) -> BlockingFeed[tuple[K, V | None]]: ...
+    @overload
+    def changes(
+        self, table: WindowedTable[K, V], *, snapshot: bool = False, timeout: Duration | None = None
+    ) -> BlockingFeed[tuple[Windowed[K], V | None]]: ...
+    def changes(
+        self,
+        table: Table[Any, Any] | WindowedTable[Any, Any],
+        *,
+        snapshot: bool = False,
+        timeout: Duration | None = None,
+    ) -> BlockingFeed[Any]:
+        """See `Table.changes`; `timeout` is as in `subscribe`."""
+        self._check(table, Table | WindowedTable, "a table")
+        source = TableChanges(self._connection, table._as_node(), snapshot=snapshot)
+        return BlockingFeed(self._connection, source, source.decode, timeout)
+
+    def to_arrow(
+        self,
+        source: Readable,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        skip_invalid: bool = False,
+    ) -> Any:
+        """A topic's committed records, or a table's rows, as a `pyarrow.Table` in memory.
+
+        Args:
+            source: a table needs a running worker.
+            since, until: the records with timestamps in `[since, until)`, or the windows that overlap
+                it. A time is as in `WindowedTable.windows`, such as `"-1h"`.
+            skip_invalid: leave out what does not fit the declared types, with a warning.
+
+        Raises:
+            FlowlogError: INVALID_RECORD; or the error of the cluster or of a worker.
+        """
+        self._check(source, Topic | Table | WindowedTable, "a topic or a table")
+        require("pyarrow", extra="parquet", needed_by="to_arrow")
+        from flowlog.frames.declared import read_table, read_topic
+
+        if isinstance(source, Topic):
+            return read_topic(self._connection, source, since, until, skips=skip_invalid)
+        return read_table(self._queries(), source._as_node(), since, until, skips=skip_invalid)
+
+    def to_polars(
+        self,
+        source: Readable,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        skip_invalid: bool = False,
+    ) -> polars.DataFrame:
+        """Like `to_arrow`."""
+        for module in "polars", "pyarrow":
+            require(module, extra="polars", needed_by="to_polars")
+        import polars
+
+        return polars.DataFrame(
+            self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
+        )
+
+    def to_pandas(
+        self,
+        source: Readable,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        skip_invalid: bool = False,
+    ) -> Any:
+        """Like `to_arrow`. The columns keep Arrow's types, so a null turns no integer into a float."""
+        pandas = require("pandas", extra="pandas", needed_by="to_pandas")
+        require("pyarrow", extra="pandas", needed_by="to_pandas")
+        table = self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
+        return table.to_pandas(types_mapper=pandas.ArrowDtype)
+
+    def _queries(self) -> QueryService:
+        """A worker in this process may be the only way to its tables, if it uses the same cluster."""
+        own = self._connection.queries
+        local: QueryService = getattr(self._app, "_query_service", None) or own
+        if not isinstance(own, RoutedTables):
+            return local
+        is_same = isinstance(local, RoutedTables) and local.bootstrap == own.bootstrap
+        return local if is_same else own
+
+    def _check(self, given: Any, kind: Any, what: str) -> None:
+        self._connection.check_open()
+        if isinstance(given, str):
+            raise ConfigError(
+                f"expected {what.rstrip(',')} as an object, not the name {given!r}",
+                hint="pass what the app's declaration returned, such as app.topic(...) or app.table(...)",
+            )
+        if not isinstance(given, kind) or given._app is not self._app:
+            raise ConfigError(f"{given!r} is not {what} of {self._app.name}")

@@ -1,0 +1,172 @@
+"""Finds the apps of a cluster and their workers, and reads their reports. All of it blocks.
+
+A worker's address is in the metadata of its commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.client import HTTPException
+from typing import Final
+
+import msgspec
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.committed import committed_entries
+from flowlog.client.errors import ClientError
+from flowlog.client.groups import GroupMember, list_groups
+from flowlog.config.sections import HttpSettings
+from flowlog.streams.control.inventory import members_of
+from flowlog.streams.stored.positions import TaskPosition, committed_positions
+from flowlog.streams.topology.connectors import is_connector_group
+from flowlog.streams.topology.names import name_and_version
+from flowlog.web.client import AccessError, open_request
+
+from .connector_status import worker_of
+from .report import PATH, WorkerReport
+from .summary import AppActivity, WorkerActivity, summarize
+
+TIMEOUT_S: Final = 2.0
+THREADS: Final = 16
+REPORT_BYTES_MAX: Final = 16 << 20
+_OWN_COMMIT: Final = '{"flowlog":'
+_NO_HTTP: Final = "it runs without an HTTP port"
+
+
+def read_apps(cluster: Cluster, before: Iterable[AppActivity] = ()) -> list[AppActivity]:
+    """All apps that have run on the cluster, by name. Pass an earlier result to get rates.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    earlier = {one.app: one for one in before}
+    return [read_app(cluster, app, earlier.get(app)) for app in find_apps(cluster)]
+
+
+def find_apps(cluster: Cluster) -> list[str]:
+    """The groups in which a worker has committed, and the apps whose connectors run. It takes one request for each group."""
+
+    def is_app(group: str) -> bool:
+        entries = committed_entries(cluster, group)
+        return any((entry.metadata or "").startswith(_OWN_COMMIT) for entry in entries)
+
+    groups = [one.group_id for one in list_groups(cluster)]
+    return list(dict.fromkeys([*filter(is_app, groups), *connector_workers(cluster, groups)]))
+
+
+def connector_workers(
+    cluster: Cluster, groups: Iterable[str], app: str = ""
+) -> dict[str, set[str]]:
+    """By app, the addresses of the workers that have connectors. With `app`, it asks only its groups."""
+    found: dict[str, set[str]] = {}
+    for group in groups:
+        if is_connector_group(group) and group.startswith(name_and_version(app)[0]):
+            for member in members_of(cluster, group):
+                if worker := worker_of(member.client_id):
+                    found.setdefault(worker[0], set()).add(worker[1])
+    return found
+
+
+def other_addresses(
+    cluster: Cluster, app: str, members: Collection[GroupMember], positions: Iterable[TaskPosition]
+) -> Collection[str]:
+    """Those of the app's connectors, if its commits do not name every worker."""
+    if members and {one.member_id for one in members} <= {one.member for one in positions}:
+        return ()
+    try:
+        groups = [one.group_id for one in list_groups(cluster)]
+        return connector_workers(cluster, groups, app).get(app, ())
+    except ClientError:  # The list needs every broker; the rest of a reading does not.
+        return ()
+
+
+def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> AppActivity:
+    """One app, by its application id. Rates cover the time since `before`; a few seconds are best.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    members = members_of(cluster, app)
+    positions = committed_positions(cluster, app).values() if members else ()
+    addresses = other_addresses(cluster, app, members, positions)
+    return activity_of(app, members, positions, before, addresses, access=cluster.settings.http)
+
+
+def activity_of(
+    app: str,
+    members: Iterable[GroupMember],
+    positions: Collection[TaskPosition],
+    before: AppActivity | None = None,
+    others: Collection[str] = (),
+    *,
+    access: HttpSettings,
+    candidates: Iterable[str] = (),
+) -> AppActivity:
+    """Like `read_app`, given the group's members and commits.
+
+    Args:
+        others: see `other_addresses`.
+        candidates: more addresses to ask, which may be those of other apps.
+    """
+    addresses = sorted({*others, *candidates, *(one.owner for one in positions)} - {""})
+    with ThreadPoolExecutor(THREADS, "flowlog-activity") as pool:
+        answers = dict(
+            zip(addresses, pool.map(partial(read_worker, access, app), addresses), strict=True)
+        )
+    workers = [_worker(member, positions, answers) for member in members]
+    return summarize(app, workers or list(_outside_group(others, answers)), before)
+
+
+def _outside_group(
+    others: Collection[str], answers: Mapping[str, WorkerReport | str]
+) -> Iterator[WorkerActivity]:
+    """The workers of an app without steps, which has no group. Those without a port count as one."""
+    for address, answer in answers.items():
+        if isinstance(answer, WorkerReport) and answer.connectors:
+            yield WorkerActivity("", "", address, "ok", report=answer)
+        elif isinstance(answer, str) and address in others:
+            yield WorkerActivity("", "", address, "unreachable", answer)
+    if "" in others:
+        yield WorkerActivity("", "", "", "no_http", _NO_HTTP)
+
+
+def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | str:
+    """The report of the worker at HOST:PORT, or why there is none."""
+    try:
+        with open_request(access, address, "GET", PATH, timeout_s=TIMEOUT_S) as response:
+            status, body = response.status, response.read(REPORT_BYTES_MAX)
+    except AccessError as error:
+        return str(error)
+    except (OSError, HTTPException, ValueError, OverflowError) as error:
+        return f"{address} does not respond: {error}"
+    if status != 200:
+        older = "; does it run an earlier release?" if status == 404 else ""
+        return f"{address} answers with status {status}{older}"
+    try:
+        report = msgspec.json.decode(body, type=WorkerReport)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return f"{address} is not a flowlog worker"
+    return report if report.app == app else f"{address} is a worker of another app"
+
+
+def _worker(
+    member: GroupMember,
+    positions: Collection[TaskPosition],
+    answers: Mapping[str, WorkerReport | str],
+) -> WorkerActivity:
+    """A worker that has not committed yet is found if it has the address of an earlier one."""
+    found = partial(WorkerActivity, member.member_id, member.host)
+    for address, answer in answers.items():
+        if isinstance(answer, WorkerReport) and answer.member_id == member.member_id:
+            return found(address, "ok", report=answer)
+    address_of_commits = next((p.owner for p in positions if p.member == member.member_id), None)
+    if address_of_commits is None:
+        why = "has committed nothing yet" if member.partitions else "has no tasks"
+        return found("", "unknown", f"it {why}, so its address is not known")
+    if not address_of_commits:
+        return found("", "no_http", _NO_HTTP)
+    answer = answers[address_of_commits]
+    problem = answer if isinstance(answer, str) else f"another worker has {address_of_commits}"
+    return found(address_of_commits, "unreachable", problem)

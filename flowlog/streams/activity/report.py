@@ -1,0 +1,165 @@
+"""What one worker says about itself at `GET /v1/activity`.
+
+Counts and seconds run from the worker's start and never go back; rates take two reports. Records
+count once their work is committed. Readers must ignore fields that they do not know.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from .connector_status import ConnectorStatus
+
+PATH: Final = "/v1/activity"
+
+TaskState = Literal["running", "loading", "backfilling", "restoring"]
+TopicRole = Literal["input", "output", "through", "repartition", "dead_letters"]
+
+
+class GraphStep(Struct, frozen=True):
+    """`id` is "step:NAME". `concurrency` is 0 for a step that runs on the task thread."""
+
+    id: str
+    name: str
+    kind: str
+    sub_topology: int
+    concurrency: int = 0
+
+
+class GraphTopic(Struct, frozen=True):
+    """`id` is "topic:NAME". The app both writes and reads a topic whose role is "through"."""
+
+    id: str
+    name: str
+    role: TopicRole
+
+
+class GraphTable(Struct, frozen=True):
+    """A table that can be queried. The step of the same name keeps it.
+
+    kind: "key-value" or "window".
+    key, value: the names of their serdes.
+    """
+
+    name: str
+    kind: str
+    changelog: str
+    key: str
+    value: str
+    sub_topology: int
+
+
+class Edge(Struct, frozen=True):
+    """Between the ids of steps and topics. `is_lookup`: the target reads the source's table."""
+
+    source: str
+    target: str
+    is_lookup: bool = False
+
+
+class Graph(Struct, frozen=True):
+    """An app's topology, ready to draw. It may have cycles."""
+
+    steps: tuple[GraphStep, ...] = ()
+    topics: tuple[GraphTopic, ...] = ()
+    tables: tuple[GraphTable, ...] = ()
+    edges: tuple[Edge, ...] = ()
+
+
+class StepReport(Struct, frozen=True):
+    """One step, over all tasks. Reading a topic is a step with that topic's name.
+
+    outcomes: "processed" counts the records that it got. "late", "set_aside", "dropped", "skipped"
+        and "dead_letters" count those that it left out; they are absent while zero.
+    busy_s: how long the task thread was in it, or one of its async calls was running. Sampled.
+    call_s: the time of its async calls, added up. Sampled.
+    committed_s: `call_s`, or else `busy_s`, as of the last commit. So it matches the `outcomes`.
+    """
+
+    name: str
+    outcomes: dict[str, int]
+    busy_s: float = 0.0
+    call_s: float = 0.0
+    committed_s: float = 0.0
+
+
+class TaskReport(Struct, frozen=True):
+    """One task that is on this worker.
+
+    waits_for: completes the words "waits for"; "" if it waits for nothing.
+    wait_reason: the same in one word, such as "backlog" or "calls".
+    stream_time_ms: -1 before any record.
+    restored, remaining: changelog records, while it is restoring.
+    """
+
+    id: str
+    state: TaskState
+    topics: tuple[str, ...] = ()
+    partition: int = 0
+    records: int = 0
+    waits_for: str = ""
+    wait_reason: str = ""
+    stream_time_ms: int = -1
+    restored: int = 0
+    remaining: int = 0
+
+
+class ErrorReport(Struct, frozen=True):
+    """A record whose step raised. All texts are shortened, and come from outside: escape them.
+
+    outcome: "skipped" or "dead_letters".
+    place: the line of the app that raised, as in "shop.py:12"; "" if there is none.
+    topic, partition, offset: None for a table's update, a closed window or a timer.
+    """
+
+    at_ms: int
+    step: str
+    outcome: str
+    error: str
+    place: str = ""
+    topic: str | None = None
+    partition: int | None = None
+    offset: int | None = None
+    key: str | None = None
+    value: str | None = None
+
+
+class WorkerReport(Struct, frozen=True, kw_only=True):
+    """One worker.
+
+    run_id: differs after each start, when the counts begin at zero again.
+    uptime_s: by a monotonic clock; the divisor for rates.
+    unready_reason: why `/readyz` fails; "" if it does not.
+    topics: how many records it has read of each. Those of repartition topics include time marks.
+    thread_s: where the task thread was, sampled: "steps", "polling" (which includes waiting for
+        input), "committing" and "other".
+    commit_s: the time of all commits, added up.
+    rollbacks: how often the work since the last commit had to be done again.
+    rebalances: how often the group gave or took partitions.
+    restored: the changelog records of finished restores.
+    standby_lag: in changelog records; None if it is unknown.
+    errors: the last ones, newest first.
+    """
+
+    app: str
+    run_id: str
+    member_id: str = ""
+    pid: int = 0
+    uptime_s: float = 0.0
+    unready_reason: str = ""
+    graph: Graph = Graph()
+    steps: tuple[StepReport, ...] = ()
+    topics: dict[str, int] = {}
+    tasks: tuple[TaskReport, ...] = ()
+    thread_s: dict[str, float] = {}
+    commits: int = 0
+    commit_s: float = 0.0
+    rollbacks: int = 0
+    rebalances: int = 0
+    restored: int = 0
+    standbys: int = 0
+    standby_lag: int | None = 0
+    errors: tuple[ErrorReport, ...] = ()
+    connectors: tuple[ConnectorStatus, ...] = ()

@@ -1,0 +1,1 @@
+"""What a user declares an app with: topics, streams, tables, joins and aggregates."""

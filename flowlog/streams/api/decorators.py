@@ -1,0 +1,677 @@
+"""The `@app.stream` and `@app.table` decorators.
+
+The overloads tell a type checker the result type for each form of function; at run time there is
+one implementation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeGuard,
+    TypeVar,
+    overload,
+)
+
+from flowlog.errors import ConfigError
+from flowlog.streams.aggregates import Aggregation
+from flowlog.streams.call_options import CallOptions
+from flowlog.streams.context import Batch, Ctx
+from flowlog.streams.deprecated import replace_with_key_node, warn_deprecated
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.on_error import STOP, OnError
+from flowlog.streams.operators.state_maps import ENTRY_KEYS
+from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.serdes.resolve import key_serde_for, serde_for
+from flowlog.streams.serdes.serde import BYTES, INT, STR, Converted, Serde
+from flowlog.streams.serdes.typed_json import type_name
+from flowlog.streams.serdes.windowed import session_serde, windowed_serde
+from flowlog.streams.topology.checks import (
+    STEP_INJECTABLE,
+    check_arguments,
+    check_returns,
+    fits,
+    given_by,
+)
+from flowlog.streams.topology.names import checked_name, step_name
+from flowlog.streams.topology.nodes import (
+    ExpiringFoldNode,
+    FoldNode,
+    KeyedFoldNode,
+    MapNode,
+    Node,
+    ScheduleNode,
+    StatefulNode,
+    StateMapNode,
+    StoreNode,
+    TableKeyNode,
+    WindowedFoldNode,
+    WindowRowsNode,
+)
+from flowlog.streams.topology.nodes.stateful import set_ttl
+from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
+from flowlog.streams.windows.kinds import (
+    SessionWindow,
+    SpanWindow,
+    WindowKind,
+    have_same_bounds,
+    window_text,
+)
+
+from .frame_steps import Frame, frame_step, takes_frame
+from .stream import Stream, StreamFunction, StreamLike, Topic, add_sink
+from .table import Table, TableFunction, WindowedTableFunction
+
+if TYPE_CHECKING:
+    from .app import App
+
+P = ParamSpec("P")
+F = TypeVar("F", bound=Frame)
+K = TypeVar("K")
+K2 = TypeVar("K2")
+V = TypeVar("V")
+R = TypeVar("R")
+S = TypeVar("S")
+
+
+class StreamDecorator(Generic[K, V]):
+    """`@app.stream(source)`."""
+
+    def __init__(
+        self,
+        app: App,
+        sources: Sequence[str | StreamLike[K, V]],
+        to: str | Topic[Any, Any] | None,
+        name: str | None,
+        on_error: OnError | None,
+        options: CallOptions,
+        ttl: Duration | None = None,
+    ) -> None:
+        self._app = app
+        self._sources = sources
+        self._to = to
+        self._ttl = ttl
+        self._name = name
+        self._on_error = on_error
+        self._options = options
+
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[V, P], Iterator[Rec[K2, R]]]
+    ) -> StreamFunction[Concatenate[V, P], Iterator[Rec[K2, R]], K2, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[V, P], Iterator[R]]
+    ) -> StreamFunction[Concatenate[V, P], Iterator[R], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[V, P], Awaitable[Rec[K2, R] | None]]
+    ) -> StreamFunction[Concatenate[V, P], Awaitable[Rec[K2, R] | None], K2, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[V, P], Awaitable[R | None]]
+    ) -> StreamFunction[Concatenate[V, P], Awaitable[R | None], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None]
+    ) -> StreamFunction[Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None, K2, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[V, P], R | type[Tombstone] | None]
+    ) -> StreamFunction[Concatenate[V, P], R | type[Tombstone] | None, K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[F, P], R]
+    ) -> StreamFunction[Concatenate[F, P], R, Any, Any]: ...
+    def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:
+        """Add the step.
+
+        Raises:
+            ConfigError: a function that cannot be a step.
+            TopologyError: types that do not fit.
+        """
+        names = caller_locals(1)
+        if takes_frame(function, names):
+            return self._add_frame_step(read_function(function, names), names)
+        read = read_function(function, names, is_batch=self._options.batch is not None)
+        self._check_batch(read)
+        name = checked_name(self._name or step_name(function), "step")
+        parent = self._app._input(self._sources, read.first_type)
+        check_arguments(read, [given_by(parent)], injectable=STEP_INJECTABLE)
+        check_returns(read, wants_result=self._to is not None)
+        self._check_async(read)
+        node = self._step(name, read, parent)
+        if self._ttl is not None:
+            set_ttl(node, self._ttl)
+        node.takes_deletes = read.takes_none(0)
+        if self._to is not None:
+            add_sink(node, self._app._sink_topic(self._to, node))
+        parent.add(node)
+        return StreamFunction(self._app, node)
+
+    def _add_frame_step(
+        self, read: Function, names: Mapping[str, Any]
+    ) -> StreamFunction[..., Any, Any, Any]:
+        if self._options != CallOptions() or self._ttl is not None:
+            raise ConfigError(
+                f"{read.name} takes a frame, so its only options are to=, name= and on_error=",
+                hint="a frame has the records that are there; to call a service, take an fl.Batch",
+            )
+        parent, node = frame_step(
+            self._app,
+            read,
+            names,
+            name=checked_name(self._name or step_name(read.call), "step"),
+            sources=self._sources,
+            to=self._to,
+            on_error=self._on_error,
+        )
+        if self._to is not None:
+            add_sink(node, self._app._sink_topic(self._to, node))
+        parent.add(node)
+        return StreamFunction(self._app, node)
+
+    def _step(self, name: str, read: Function, parent: Node) -> MapNode | StatefulNode:
+        is_rekeyed = read.key_type is not UNSET
+        key_serde = key_serde_for(read.key_type) if is_rekeyed else parent.key_serde
+        if read.has_state:
+            return StatefulNode(
+                name=name,
+                key_serde=key_serde or STR,
+                value_serde=result_serde(read),
+                on_error=self._on_error,
+                function=read,
+                state_key_serde=parent.key_serde or STR,
+                state_serde=BYTES if read.state_type is UNSET else serde_for(read.state_type),
+                maps={one: _state_map(name, read, one, parent) for one in read.map_types},
+            )
+        return MapNode(
+            name=name,
+            key_serde=key_serde,
+            value_serde=result_serde(read),
+            on_error=self._on_error,
+            function=read,
+            input_key_serde=parent.key_serde,
+            options=self._options,
+        )
+
+    def _check_batch(self, read: Function) -> None:
+        if self._options.batch is None:
+            if read.parameters and read.parameters[0].origin is Batch:
+                raise ConfigError(
+                    f"{read.name} takes an fl.Batch, and has no batch=",
+                    hint="@app.stream(..., batch=200)",
+                )
+        elif read.takes_context:
+            raise ConfigError(
+                f"{read.name} gets many records at once, so it has no fl.Ctx",
+                hint="its fl.Batch has one for each record, in .contexts",
+            )
+
+    def _check_async(self, read: Function) -> None:
+        """Check the options that need the pool of calls, which a step with state cannot use."""
+        is_async, options = read.form is Form.COROUTINE, self._options
+        if read.has_state and options.needing_pool:
+            raise ConfigError(
+                f"{read.name} has state, so it cannot have {' or '.join(options.needing_pool)}",
+                hint="call the service in a step without state, before or after it",
+            )
+        is_pooled = is_async or (
+            not read.has_state and (options.concurrency or options.needing_pool)
+        )
+        if not is_pooled and (options.concurrency or options.ordered):
+            reason = (
+                "has state" if read.has_state else "is not an async def and has no concurrency="
+            )
+            warn_deprecated(
+                "concurrency= or ordered= on such a function",
+                f"{read.name} {reason}, so its calls run one after the other",
+                depth=2,
+            )
+        if is_async and read.has_state:
+            raise ConfigError(
+                f"{read.name} is an async def and has no state",
+                hint="keep the state in a plain function before or after it",
+            )
+        if read.state_type is Any:
+            raise TopologyError(
+                f"{read.name} does not declare the type of its state",
+                code="TYPE_UNKNOWN",
+                hint="fl.State[Account], with the class of the state",
+            )
+
+
+class BatchDecorator(Protocol[K, V]):
+    """A `StreamDecorator` with `batch=`, as type checkers see it."""
+
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Awaitable[None]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[None], K, None]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]]]
+    ) -> StreamFunction[
+        Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]], K2, R
+    ]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], K2, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Iterable[R | None]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[R | None], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], None]
+    ) -> StreamFunction[Concatenate[Batch[V], P], None, K, None]: ...
+
+
+def _state_map(step: str, read: Function, parameter: str, parent: Node) -> StateMapNode:
+    key_type, value_type = read.map_types[parameter] or (Any, Any)
+    if key_type not in ENTRY_KEYS or value_type is Any:
+        raise TopologyError(
+            f"{read.name}: {parameter} needs keys of type str, int or bytes, and a type of values",
+            code="TYPE_UNKNOWN",
+            hint=f"{parameter}: fl.StateMap[str, Item]",
+        )
+    return StateMapNode(
+        name=checked_name(f"{step}-{parameter.strip('_').replace('_', '-')}", "store"),
+        state_key_serde=parent.key_serde or STR,
+        state_serde=serde_for(value_type),
+        entry_key_serde=ENTRY_KEYS[key_type],
+    )
+
+
+def result_serde(read: Function) -> Serde[Any] | None:
+    """The serde of a function's results, if there is one: a sink may bring its own."""
+    if read.result_type is UNSET:
+        return None
+    try:
+        return serde_for(read.result_type)
+    except ConfigError:
+        return None
+
+
+@dataclass(frozen=True, slots=True)
+class TableOptions:
+    """The arguments of `@app.table(...)` or `count(...)`."""
+
+    by: Callable[[Any], Any] | None = None
+    window: WindowKind | None = None
+    key_type: Any = None
+    init: Callable[[], Any] | None = None
+    emit: Emit = ON_UPDATE
+    late: str | DeclaredTopic[Any, Any] | None = None
+    idle_close: Duration | None = None
+    ttl: Duration | None = None
+    name: str | None = None
+    on_error: OnError | None = None
+    partitions: int | None = None
+    backfill: bool = False
+
+
+class TableDecorator(Generic[K, V]):
+    """`@app.table(source)` without a window."""
+
+    def __init__(self, app: App, source: StreamLike[Any, V], options: TableOptions) -> None:
+        self._app = app
+        self._source = source
+        self._options = options
+
+    def __call__(
+        self, function: Callable[Concatenate[S, V, P], S]
+    ) -> TableFunction[Concatenate[S, V, P], S, K, S]:
+        """Add the table.
+
+        Raises:
+            ConfigError: the function is not a fold.
+            TopologyError: types cannot be inferred.
+        """
+        node = add_fold(self._app, self._source, function, self._options)
+        return TableFunction(self._app, node, function)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise AttributeError(
+                f"app.table(...) with these options is a decorator, so it has no {name!r}: put it"
+                " over a fold function, and use the result"
+            )
+
+
+class TopicTable(Table[K, V]):
+    """`app.table(topic)`: the topic as a table. As a decorator it folds the topic's records."""
+
+    def __init__(self, app: App, topic: Topic[K, V], options: TableOptions) -> None:
+        self._app = app
+        self._topic = topic
+        self._options = options
+        app._topic_tables.append(self)
+        app._changed()
+
+    def _as_node(self) -> StoreNode:
+        return self._app._table_of(self._topic)
+
+    def __call__(
+        self, function: Callable[Concatenate[S, V, P], S]
+    ) -> TableFunction[Concatenate[S, V, P], S, K, S]:
+        """Add a fold, as `@app.table(stream)` does."""
+        self._app._topic_tables.remove(self)
+        root = self._app._roots.get(self._topic.name)
+        if isinstance(root, StoreNode) and not root.children:
+            del self._app._roots[root.name]
+        node = add_fold(self._app, self._topic, function, self._options)
+        return TableFunction(self._app, node, function)
+
+
+class WindowedTableDecorator(Generic[K, V]):
+    """`@app.table(source, window=...)`."""
+
+    def __init__(self, app: App, source: StreamLike[Any, V], options: TableOptions) -> None:
+        self._app = app
+        self._source = source
+        self._options = options
+
+    def __call__(
+        self, function: Callable[Concatenate[S, V, P], S]
+    ) -> WindowedTableFunction[Concatenate[S, V, P], S, K, S]:
+        """Add the table.
+
+        Raises:
+            ConfigError: the function is not a fold.
+            TopologyError: types cannot be inferred.
+        """
+        node = add_fold(self._app, self._source, function, self._options)
+        return WindowedTableFunction(self._app, node, function)
+
+
+def add_fold(
+    app: App, source: StreamLike[Any, Any], function: Callable[..., Any], options: TableOptions
+) -> FoldNode:
+    """Add a fold, and the step that sets its keys if there is one."""
+    read = read_function(function, caller_locals(2))
+    if read.form is not Form.PLAIN:
+        raise ConfigError(
+            f"{read.name} is not a fold: a fold is a plain function of state and value",
+            hint="return the next state; @app.stream takes generators and async functions",
+        )
+    name = checked_name(options.name or step_name(function), "table")
+    check_arguments(read, [("its state", UNSET), given_by(source._as_node())])
+    check_returns(read, wants_result=True)
+    state_type = _state_type(function, read)
+    parent = _keyed(source, name, options)
+    if options.window is not None and _is_regrouped_table(parent):
+        parent = replace_with_key_node(parent)
+        if options.by is None and isinstance(source, Stream):
+            source._node = parent
+    node = _fold_node(app, parent, name, options)
+    node.state_serde = node.value_serde = serde_for(state_type)
+    node.function = function
+    node.init = first_state(function.__name__, state_type, options.init)
+    node.takes_context = read.takes_context
+    node.takes_deletes = read.takes_none(1) and options.window is None and not node.folds_rows
+    return node
+
+
+def _is_regrouped_table(node: Node) -> TypeGuard[TableKeyNode]:
+    """Whether it is a `by` that nothing follows yet, on a table whose rows are not windows."""
+    is_unused = isinstance(node, TableKeyNode) and not node.children
+    return is_unused and node.parents[0].window_of_rows is None
+
+
+def add_latest(app: App, source: StreamLike[Any, Any], name: str) -> FoldNode:
+    """Add a table of each key's latest value."""
+    parent = source._as_node()
+    serde = known_value_serde(parent)
+    node = _fold_node(app, parent, checked_name(name, "table"), TableOptions())
+    node.state_serde = node.value_serde = serde
+    node.function, node.init, node.takes_deletes = _latest, type(None), True
+    return node
+
+
+def _latest(_state: Any, value: Any) -> Any:
+    return Tombstone if value is None else value
+
+
+def add_window_rows(
+    app: App, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
+) -> FoldNode:
+    """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
+    serde = windows.result_serde if row is None else _row_serde(windows, row)
+    node = _fold_node(app, windows, checked_name(name, "table"), TableOptions(), WindowRowsNode)
+    node.state_serde = node.value_serde = serde
+    node.function, node.init, node.takes_deletes = _latest, type(None), True
+    if row is not None:
+
+        def latest(state: Any, value: Any, context: Ctx) -> Any:
+            return _latest(state, None if value is None else row(context.key, value))
+
+        node.function, node.takes_context = latest, True
+    return node
+
+
+def _row_serde(windows: FoldNode, row: Callable[[Any, Any], Any]) -> Serde[Any]:
+    read = read_function(row)
+    check_arguments(read, [("its key", UNSET), given_by(windows)], injectable=())
+    serde = result_serde(read)
+    if serde is None or read.form is not Form.PLAIN or read.key_type is not UNSET:
+        raise ConfigError(
+            f"row={read.name} must be a plain function whose result is annotated",
+            hint="def row(key: fl.Windowed[str], count: int) -> tuple[str, int]",
+        )
+    return serde
+
+
+def known_value_serde(node: Node) -> Serde[Any]:
+    """The serde of a step's results, for a step that stores them."""
+    if node.value_serde is None:
+        raise TopologyError(
+            f"the output type of {node.name} is not known",
+            code="TYPE_UNKNOWN",
+            hint="annotate the result of its function",
+        )
+    return node.value_serde
+
+
+def add_count(app: App, source: StreamLike[Any, Any], options: TableOptions) -> FoldNode:
+    """Add a table that counts records."""
+    name = checked_name(options.name or "", "table")
+    return _fold_node(app, _keyed(source, name, options), name, options)
+
+
+def add_aggregation(
+    app: App, source: StreamLike[Any, Any], aggregation: Aggregation[Any], options: TableOptions
+) -> FoldNode:
+    """Add a table of aggregates."""
+    if options.name is None:
+        raise ConfigError("a table made with fl.agg() needs a name", hint='name="..."')
+    name = checked_name(options.name, "table")
+    parent = source._as_node()
+    known_value_serde(parent)
+    ready = aggregation.for_values(given_by(parent)[1])
+    node = _fold_node(app, _keyed(source, name, options), name, options)
+    if node.folds_rows:
+        ready.undo(name)  # fail early if it cannot be undone
+    node.aggregation = ready
+    node.state_serde, node.value_serde = ready.state_serde, ready.result_serde
+    return node
+
+
+def _keyed(source: StreamLike[Any, Any], name: str, options: TableOptions) -> Node:
+    """The step that sets the table's keys, if there is one: what `source.by(...)` adds."""
+    if options.by is None:
+        return source._as_node()
+    keyed = source.by(options.by, name=name, key=options.key_type, partitions=options.partitions)
+    node = keyed._as_node()
+    node.on_error = options.on_error
+    return node
+
+
+def _fold_node(
+    app: App, parent: Node, name: str, options: TableOptions, kind: type[FoldNode] = KeyedFoldNode
+) -> FoldNode:
+    """Add a counting table, which the caller may turn into another kind of fold."""
+    folds_rows = isinstance(parent, TableKeyNode)
+    if folds_rows and options.window is not None:
+        _check_window_over_rows(name, parent.parents[0], options.window, options.late)
+    key_serde = parent.key_serde or STR
+    if options.window is not None and key_serde.format == "windowed":
+        raise ConfigError(
+            f"{name}: the keys of {parent.name} include their windows, so none would be combined",
+            hint='give those emit="close", and rekey them in a step with fl.rec(value, key=ctx.key.key)',
+        )
+    if options.window is not None:
+        kind = WindowedFoldNode
+    elif options.ttl is not None:
+        kind = ExpiringFoldNode
+    node = kind(
+        name=name,
+        key_serde=_window_key_serde(key_serde, options.window),
+        value_serde=INT,
+        # A row that was skipped would still be undone when it changes.
+        on_error=options.on_error or (STOP if folds_rows else None),
+        state_key_serde=key_serde,
+        state_serde=INT,
+        input_value_serde=parent.value_serde,
+        window=options.window,
+        emit=options.emit,
+        late_topic=late_topic(app, parent, options.late),
+        idle_close_ms=None if options.idle_close is None else to_ms(options.idle_close),
+        ttl_ms=_ttl_ms(name, options, folds_rows=folds_rows),
+        folds_rows=folds_rows,
+        backfill=options.backfill,
+    )
+    if options.window is None and options.emit.when is When.TIME:
+        node.schedule = ScheduleNode(name=f"{name}-held")
+    parent.add(node)
+    return node
+
+
+def _check_window_over_rows(name: str, table: Node, window: WindowKind, late: object) -> None:
+    """A row must be subtracted from the window that it was added to, so it must be that window."""
+    own = table.window_of_rows
+    if own is None:
+        raise ConfigError(
+            f"{name}: table rows can be updated or deleted, and a window cannot undo that",
+            hint="leave out window=, or fold the changes: begin with @app.stream(table)",
+        )
+    if isinstance(own, SpanWindow):
+        raise ConfigError(
+            f"{name}: sessions and sliding windows differ from key to key, so a group has none",
+            hint="leave out window=",
+        )
+    if not have_same_bounds(own, window) or late is not None:
+        raise ConfigError(
+            f"{name}: the rows of {table.name} are windows, and can only be grouped by those",
+            hint=f"give it the same window=, {window_text(own)}, and no late=",
+        )
+
+
+def _ttl_ms(name: str, options: TableOptions, *, folds_rows: bool) -> int | None:
+    if options.ttl is None:
+        return None
+    if options.window is not None:
+        raise ConfigError(
+            f"{name}: a table with windows has no ttl=",
+            hint="windows expire on their own: set retention=",
+        )
+    if folds_rows:
+        raise ConfigError(
+            f"{name}: a table that folds the rows of another has no ttl=",
+            hint="set ttl= on the source table: rows that expire there are removed here too",
+        )
+    ttl_ms = to_ms(options.ttl)
+    if ttl_ms == 0:
+        raise ConfigError(
+            f"{name}: with ttl=0 every row would expire at once", hint='as in ttl="7d"'
+        )
+    return ttl_ms
+
+
+def _window_key_serde(inner: Serde[Any], window: WindowKind | None) -> Serde[Any]:
+    """The serde of the keys that a table emits."""
+    if window is None:
+        return inner
+    return (
+        session_serde(inner)
+        if isinstance(window, SessionWindow)
+        else windowed_serde(inner, window.end_of)
+    )
+
+
+def _state_type(function: Callable[..., Any], read: Function) -> Any:
+    first = read.parameter_types[0] if read.parameter_types else UNSET
+    state_type = first if first is not UNSET else read.result_type
+    if state_type is UNSET:
+        raise TopologyError(
+            f"the state's type of {function.__name__} is not known",
+            code="TYPE_UNKNOWN",
+            hint=f"def {function.__name__}(state: State, value: Value) -> State",
+        )
+    if not fits(read.result_type, state_type):
+        raise TopologyError(
+            f"{function.__name__} takes {type_name(state_type)} as its state"
+            f" and returns {type_name(read.result_type)}",
+            code="TYPE_MISMATCH",
+            hint="return the next state, of the same type",
+        )
+    return state_type
+
+
+def first_state(step: str, state_type: Any, init: Callable[[], Any] | None) -> Callable[[], Any]:
+    """The factory for a new key's state; tried here so that a mistake shows early."""
+    if init is not None:
+        if not callable(init):
+            raise ConfigError("init must be a function without arguments", hint="init=lambda: 0")
+        first = init()
+        if first is init() and not isinstance(first, Hashable):
+            raise ConfigError(
+                f"{step}: init gives the same object each time, so all keys would share it",
+                hint="create a new one in each call, as init=lambda: [] does",
+            )
+        return init
+    try:
+        state_type()
+    except TypeError as error:
+        raise ConfigError(
+            f"{step}: a new key cannot start from {state_type}(): {error}",
+            hint="give its fields defaults, or pass init=",
+        ) from None
+    make: Callable[[], Any] = state_type
+    return make
+
+
+def late_topic(
+    app: App, parent: Node, late: str | DeclaredTopic[Any, Any] | None
+) -> DeclaredTopic[Any, Any] | None:
+    known = app._topics.get(late) if isinstance(late, str) else late
+    if known and any(isinstance(one, Converted) for one in (known.key_serde, known.value_serde)):
+        raise ConfigError(
+            f"late={known.name}: late records are written in their plain form, not in a format",
+            hint="declare that topic with plain types, or give only its name",
+        )
+    if known is not None or not isinstance(late, str):
+        return known
+    topic: DeclaredTopic[Any, Any] = DeclaredTopic(
+        checked_name(late, "topic"),
+        key_serde=parent.key_serde,
+        value_serde=parent.value_serde or BYTES,
+    )
+    app._declare(topic)
+    return topic

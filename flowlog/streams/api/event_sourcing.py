@@ -1,0 +1,295 @@
+"""`app.aggregate`: commands decide on events, and events make the state."""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import AsyncIterator, Callable, Iterator
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from flowlog.errors import ConfigError
+from flowlog.streams.connection.attached import find_connection
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.on_error import STOP
+from flowlog.streams.operators.command_records import AggregateTopics, command_headers
+from flowlog.streams.operators.decider import Model
+from flowlog.streams.queries.texts import Time
+from flowlog.streams.records import UNSET, Headers
+from flowlog.streams.serdes.resolve import key_serde_for
+from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.serdes.tagged import Tagged
+from flowlog.streams.serdes.typed_json import json_serde
+from flowlog.streams.topology.checks import check_arguments, check_returns, fits, shown
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import CommandIdsNode, DeciderNode, SourceNode
+from flowlog.streams.topology.topics import Topic as DeclaredTopic
+
+from .decorators import first_state
+from .stream import Stream, Topic
+
+if TYPE_CHECKING:
+    from flowlog.streams.connection.commands import Commands, HistoryEntry, Outcome
+
+    from .app import App
+
+K = TypeVar("K")
+S = TypeVar("S")
+F = TypeVar("F", bound=Callable[..., Any])
+
+EVENTS_CONFIG: Final = {
+    "cleanup.policy": "delete",
+    "retention.ms": "-1",
+    "retention.bytes": "-1",
+    "message.timestamp.type": "CreateTime",
+}
+TIMEOUT: Final = "30s"
+ENTRIES_AT_A_TIME: Final = 100
+DAY_MS: Final = 86_400_000
+KEPT_MIN_MS: Final = 7 * DAY_MS
+"""Commands and outcomes are kept at least this long, for workers that are down."""
+
+
+class Aggregate(Generic[K, S]):
+    """A state per key that only events change. Make one with `app.aggregate`.
+
+    Attributes:
+        events: the stream of its events, for projections and process managers.
+        commands: the topic of its commands, to `send` one without waiting for the outcome. Steps
+            use `ctx.execute` instead.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        name: str,
+        *,
+        state: type[S],
+        key: Any,
+        init: Callable[[], S] | None,
+        remember: Duration,
+        partitions: int | None,
+    ) -> None:
+        if app.processing != "exactly_once":
+            raise ConfigError(
+                f"aggregate {name} would decide commands twice after a crash",
+                hint='leave out processing="at_least_once"',
+            )
+        self._app, self.name = app, checked_name(name, "aggregate")
+        topics = AggregateTopics(*(f"{app.name}-{name}-{one}" for one in AggregateTopics._fields))
+        if taken := sorted(app._topics.keys() & set(topics)):
+            raise ConfigError(f"topic {taken[0]!r} is declared twice", hint=f"{name} declares it")
+        model = Model(
+            name,
+            topics,
+            first_state(name, state, init),
+            commands=Tagged("command", name),
+            events=Tagged("event", name),
+            deciders={},
+            appliers={},
+            remember_ms=to_ms(remember),
+        )
+        key_serde = key_serde_for(key)
+        self._node = DeciderNode(
+            name=name,
+            key_serde=key_serde,
+            value_serde=model.events.serde(),
+            on_error=STOP,  # An event that is skipped would leave a wrong state for ever.
+            state_key_serde=key_serde,
+            state_serde=json_serde(state),
+            model=model,
+            ids=CommandIdsNode(name=f"{name}-ids"),
+            skips_failures=app.on_error != STOP,
+        )
+        self.events: Stream[K, Any] = Stream(app, self._node)
+        self.commands: Topic[K, Any] = self._add_topics(partitions)
+        self._commands_of_steps = DeclaredTopic[K, Any](
+            topics.commands, key_serde=key_serde, value_serde=model.commands.serde()
+        )
+
+    def __repr__(self) -> str:
+        return f"<aggregate {self.name}>"
+
+    def _add_topics(self, partitions: int | None) -> Topic[K, Any]:
+        """Returns the topic of commands."""
+        app, node, model = self._app, self._node, self._node.model
+        kept_ms = max(KEPT_MIN_MS, model.remember_ms)
+        commands = {
+            "retention.ms": str(kept_ms),
+            "segment.ms": str(DAY_MS),
+            "message.timestamp.type": "LogAppendTime",
+        }
+        # A command stays until its whole segment has expired. Without its outcome, a reset would
+        # decide a rejected one again.
+        configs = commands, EVENTS_CONFIG, {"retention.ms": str(kept_ms + 2 * DAY_MS)}
+        serdes = model.commands.serde(), model.events.serde(), BYTES
+        for name, config, serde in zip(model.topics, configs, serdes, strict=True):
+            options: Any = {"key_serde": node.key_serde, "partitions": partitions, "config": config}
+            app._topics[name] = Topic(app, name, value_serde=serde, **options)
+            source = app._roots[name] = SourceNode(
+                name=name,
+                key_serde=node.key_serde,
+                value_serde=BYTES,
+                topic=DeclaredTopic(name, value_serde=BYTES, **options),
+                owner=node,
+            )
+            source.children.append(node)
+        node.parents.append(app._roots[model.topics.events])
+        app._changed()
+        return app.topics[model.topics.commands]
+
+    # Declaring
+
+    def command(self, function: F) -> F:
+        """Decorate `(state, command) -> events`; the annotation of `command` chooses it.
+
+        It returns one event, a list of them or None, or yields them. It refuses by raising
+        `fl.Reject`. What it does to the state that it gets has no effect.
+        """
+        read, kinds = self._read(function, "command", (Form.PLAIN, Form.GENERATOR))
+        for kind in kinds:
+            self._node.model.commands.add(kind)
+            self._node.model.deciders[kind] = function
+        self._node.emitted |= dict.fromkeys(_classes_in(read.result_type), read.name)
+        self._app._changed()
+        return function
+
+    def event(self, function: F) -> F:
+        """Decorate `(state, event) -> state`; the annotation of `event` chooses it.
+
+        It runs for new events and in every replay, so it must depend on nothing else.
+        """
+        read, kinds = self._read(function, "event", (Form.PLAIN,))
+        check_returns(read, wants_result=True)
+        if not fits(read.result_type, self._node.state_serde.type):
+            raise TopologyError(
+                f"{read.name} returns {shown(read.result_type)}",
+                code="TYPE_MISMATCH",
+                hint=f"return the next state, of type {shown(self._node.state_serde.type)}",
+            )
+        for kind in kinds:
+            self._node.model.events.add(kind)
+            self._node.model.appliers[kind] = function
+        self._node.value_serde = self._node.model.events.serde()
+        self._app._changed()
+        return function
+
+    def upcast(self, function: F) -> F:
+        """Decorate `(old event) -> new event`. Stored events of the old class are read through it."""
+        read = read_function(function, caller_locals(1))
+        check_arguments(read, [("the old event", UNSET)], injectable=())
+        check_returns(read, wants_result=True)
+        for kind in _annotated_classes(read, 0, "event"):
+            self._node.model.events.add(kind, upcast=function)
+        return function
+
+    def _read(
+        self, function: Callable[..., Any], what: str, forms: tuple[Form, ...]
+    ) -> tuple[Function, list[type]]:
+        read = read_function(function, caller_locals(2))
+        if read.form not in forms or inspect.isasyncgenfunction(function):
+            raise ConfigError(
+                f"{read.name} must be a plain function of a state and the {what}",
+                hint=f"call other services in a step that reads {self.name}.events",
+            )
+        given = [(self.name, self._node.state_serde.type), (what, UNSET)]
+        check_arguments(read, given, injectable=())
+        return read, _annotated_classes(read, 1, what)
+
+    # Using
+
+    async def execute(
+        self,
+        key: K,
+        command: object,
+        *,
+        id: str | None = None,
+        expected_version: int | None = None,
+        timeout: Duration = TIMEOUT,  # noqa: ASYNC109  # The error says what the caller has to do.
+    ) -> Outcome[S]:
+        """Send a command, and return once its events are committed.
+
+        Args:
+            id: makes a retry safe. For this key, the same id gives the first outcome again.
+            expected_version: refuse the command unless the key has had exactly so many events.
+
+        Raises:
+            Reject: the command's function has refused it.
+            VersionConflict: the key has another version.
+            CommandError: no function takes the command, or its function failed. Nothing changed.
+            OutcomeUnknown: no outcome came in time. The command may still be decided.
+        """
+        from flowlog.streams.connection.calls import refuse_in_step
+
+        refuse_in_step(
+            f"{self.name}.execute()", "ctx.execute() commits a command with the step's input"
+        )
+        calls = self._calls()
+        request = calls.request(key, command, id, expected_version)
+        return await calls.execute_async(request, to_ms(timeout) / 1000)
+
+    async def get(self, key: K, *, at: Time | None = None, version: int | None = None) -> S:
+        """The key's state: now, after its events up to a time, or after so many of them.
+
+        A key without events has the first state. `at=` and `version=` read as `history` does.
+        """
+        import anyio.to_thread
+
+        return await anyio.to_thread.run_sync(self._get, key, at, version, abandon_on_cancel=True)
+
+    async def history(self, key: K) -> AsyncIterator[HistoryEntry]:
+        """The key's events, oldest first. It reads the key's whole partition of the events topic."""
+        from flowlog.base.background import in_background
+        from flowlog.streams.connection.waiting import result_of
+
+        entries = self._calls().history(key)
+
+        def some() -> list[HistoryEntry]:
+            return list(islice(entries, ENTRIES_AT_A_TIME))
+
+        while found := await result_of(in_background(some, "flowlog-history")):
+            for entry in found:
+                yield entry
+
+    def _get(self, key: K, at: Time | None, version: int | None) -> S:
+        from flowlog.streams.connection.commands import stored_state
+
+        state: S
+        if at is None and version is None and find_connection(self._app) is None:  # in a step
+            _, state = stored_state(self._node, key, self._app._queries())
+        else:
+            state = self._calls().get(key, at, version, self._app._queries)
+        return state
+
+    def _calls(self) -> Commands:
+        from flowlog.streams.connection.commands import commands_of
+
+        return commands_of(self._app._connection(), self._node)
+
+    def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]:
+        """For `ctx.execute`: the topic and the headers."""
+        return self._commands_of_steps, command_headers(id=id, expected_version=expected_version)
+
+
+def _annotated_classes(read: Function, at: int, what: str) -> list[type]:
+    annotation = read.parameter_types[at] if len(read.parameter_types) > at else UNSET
+    if annotation is UNSET or annotation is Any:
+        raise TopologyError(
+            f"{read.name} does not say which {what} it takes",
+            code="TYPE_UNKNOWN",
+            hint=f"annotate its parameter with the class of the {what}",
+        )
+    return list(typing.get_args(annotation)) or [annotation]
+
+
+def _classes_in(annotation: Any) -> Iterator[type]:
+    """The classes of events in `A`, `A | None`, `list[A | B]` and the like."""
+    if arguments := typing.get_args(annotation):
+        for argument in arguments:
+            yield from _classes_in(argument)
+        return
+    is_own = isinstance(annotation, type) and annotation.__module__ not in ("builtins", "typing")
+    if is_own and not annotation.__subclasses__():  # A base class stands for its subclasses.
+        yield annotation

@@ -1,0 +1,522 @@
+"""The `@app.join` decorator."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from operator import attrgetter, itemgetter
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+
+from flowlog.errors import ConfigError
+from flowlog.streams.context import Ctx
+from flowlog.streams.durations import Duration, to_ms, to_text
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.foreign_key_join import ANSWER, SUBSCRIPTION
+from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.serdes.resolve import key_serde_for
+from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.typed_json import is_dict, type_name
+from flowlog.streams.topology.checks import check_arguments, check_returns, given_by, or_none
+from flowlog.streams.topology.names import checked_name, step_name
+from flowlog.streams.topology.nodes import (
+    AsOfJoinNode,
+    FoldNode,
+    ForeignKeyJoinNode,
+    GlobalTableNode,
+    How,
+    JoinInputNode,
+    KeyNode,
+    MapNode,
+    Node,
+    StoreNode,
+    StreamJoinNode,
+    SubscribeNode,
+    SubscriptionsNode,
+    TableJoinNode,
+    TableSourceNode,
+    connect_join,
+)
+from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
+
+from .decorators import known_value_serde, late_topic, result_serde
+from .stream import StreamFunction, StreamLike, Topic, add_sink
+from .table import GlobalTable, Table, TableFunction
+
+if TYPE_CHECKING:
+    from .app import App
+
+P = ParamSpec("P")
+K = TypeVar("K")
+K2 = TypeVar("K2")
+A = TypeVar("A")
+B = TypeVar("B")
+R = TypeVar("R")
+
+Within = Duration | tuple[Duration, Duration]
+"""How far apart two records may be: "5m" either way; ("-5m", "10m") from 5 minutes before the left
+one to 10 minutes after it."""
+
+
+@dataclass(frozen=True, slots=True)
+class JoinOptions:
+    """The arguments of `@app.join(...)`."""
+
+    how: How
+    to: str | Topic[Any, Any] | None
+    name: str | None
+    on_error: OnError | None
+    within: Within | None = None
+    grace: Duration = 0
+    late: str | Topic[Any, Any] | None = None
+    idle_close: Duration | None = None
+    on: Callable[[Any], Any] | None = None
+    foreign_key: str | Callable[[Any], Any] | None = None
+    history: Duration | None = None
+
+
+def join_decorator(
+    app: App,
+    left: StreamLike[Any, Any],
+    right: StreamLike[Any, Any] | GlobalTable[Any, Any],
+    options: JoinOptions,
+) -> JoinDecorator[Any, Any, Any] | TableJoinDecorator[Any, Any, Any]:
+    """Choose the kind of join.
+
+    Raises:
+        ConfigError: options that do not go together.
+    """
+    how, within, on, fk = options.how, options.within, options.on, options.foreign_key
+    if how not in ("inner", "left", "outer"):
+        raise ConfigError(f"how={how!r}", hint='"inner", "left" or "outer"')
+    if options.history is not None:
+        _check_history(left, right._as_node(), options)
+        return JoinDecorator(app, left, right, options)
+    if fk is not None and (within is not None or not isinstance(left, Table) or on is not None):
+        raise ConfigError(
+            "fk= joins two tables, without within= or on=",
+            hint="to join a stream by another key: stream.by(..., name=...)",
+        )
+    if isinstance(right, GlobalTable):
+        if options.grace or options.late is not None or options.idle_close is not None:
+            raise ConfigError(
+                "a join with a global table never waits",
+                hint="leave out grace=, late= and idle_close=",
+            )
+        if on is None or within is not None or how == "outer":
+            raise ConfigError(
+                "a join with a global table looks a key up for every record",
+                hint='on=lambda order: order.currency, how="inner" or "left"',
+            )
+        if isinstance(left, Table):
+            raise ConfigError(
+                f"{left!r} is a table: a join with a global table would lose its deletes",
+                hint="use table.map(...) and call the global table's get in it, or join with fk=",
+            )
+        return JoinDecorator(app, left, right, options)
+    if on is not None:
+        raise ConfigError(
+            "on= is for global tables", hint="join by another key: left.by(..., name=...)"
+        )
+    _check_windows(left._as_node(), right._as_node(), within)
+    _check_window_rows(left._as_node(), right._as_node(), options)
+    if within is not None:
+        return JoinDecorator(app, left, right, options)
+    if options.grace or options.late is not None or options.idle_close is not None:
+        raise ConfigError(
+            "grace, late and idle_close are for joins of two streams, with within=, or with history="
+        )
+    if not isinstance(right, Table):
+        raise ConfigError(
+            f"{right!r} is a stream: two streams are joined within some time of each other",
+            hint='within="5m"',
+        )
+    if isinstance(left, Table):
+        if fk is not None and how == "outer":
+            raise ConfigError("a join by fk= is inner or left", hint='how="left"')
+        return TableJoinDecorator(app, left, right, options)
+    if how == "outer":
+        raise ConfigError(
+            "a stream and a table have no outer join: only stream records produce results",
+            hint='how="left", or join two tables',
+        )
+    return JoinDecorator(app, left, right, options)
+
+
+def _check_windows(left: Node, right: Node, within: Within | None) -> None:
+    """Windows are joined like streams: by their start, and the time of their last record."""
+    if not (
+        isinstance(left, FoldNode) and isinstance(right, FoldNode) and left.window and right.window
+    ):
+        return
+    is_final = left.emits_on_close and right.emits_on_close
+    if not is_final or not have_same_bounds(left.window, right.window):
+        raise ConfigError(
+            f"the windows of {left.name} and {right.name} would not match one to one",
+            hint='give both the same window= and emit="close"; to join open windows, call'
+            ' .to_table(name="...") on both',
+        )
+    if not isinstance(left.window, SpanWindow) and min(_bounds(within or 0)) < left.window.size_ms:
+        raise ConfigError(
+            f"a join of {left.name} and {right.name} must span a whole window, or some would not match",
+            hint=f'within="{to_text(left.window.size_ms)}"',
+        )
+
+
+def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
+    """Rows that are windows expire without a delete, so their partners must expire with them."""
+    one, other = left.window_of_rows, right.window_of_rows
+    is_by_key = options.within is None and options.foreign_key is None
+    if (one or other) and not (one == other and is_by_key):
+        raise ConfigError(
+            f"the rows of {(left if one else right).name} are windows: they can only be joined by"
+            " key, with rows of the same windows",
+            hint='give both tables the same window=, grace and retention, and call .to_table(name="...")'
+            " on both. To join other tables, pass the windows through @app.stream before to_table: that"
+            " table keeps them for ever",
+        )
+
+
+def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions) -> None:
+    if isinstance(left, Table) or not isinstance(right, TableSourceNode):
+        raise ConfigError(
+            "history= joins a stream with the table of a topic",
+            hint='app.join(orders, app.table("rates", value=float), history="1d")',
+        )
+    others = options.within, options.on, options.foreign_key
+    if options.how == "outer" or others != (None, None, None):
+        raise ConfigError(
+            "a join with history= is an inner or left join by key",
+            hint='leave out within=, on=, fk= and how="outer"',
+        )
+    if to_ms(options.grace) > to_ms(options.history or 0):
+        raise ConfigError(
+            f"grace={options.grace!r} is longer than history={options.history!r}",
+            hint="keep the versions for at least as long as records wait",
+        )
+
+
+class JoinDecorator(Generic[K, A, B]):
+    """`@app.join(stream, table)` and `@app.join(stream, stream, within=...)`."""
+
+    def __init__(
+        self,
+        app: App,
+        left: StreamLike[K, Any],
+        right: StreamLike[K, Any] | GlobalTable[Any, Any],
+        options: JoinOptions,
+    ) -> None:
+        self._app = app
+        self._left = left
+        self._right = right
+        self._options = options
+
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[A, B, P], Iterator[R]]
+    ) -> StreamFunction[Concatenate[A, B, P], Iterator[R], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[A, B, P], Awaitable[R | None]]
+    ) -> StreamFunction[Concatenate[A, B, P], Awaitable[R | None], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None]
+    ) -> StreamFunction[Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None, K2, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[A, B, P], R | type[Tombstone] | None]
+    ) -> StreamFunction[Concatenate[A, B, P], R | type[Tombstone] | None, K, R]: ...
+    def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:
+        """Add the join.
+
+        Raises:
+            ConfigError: a function that cannot be a step.
+            TopologyError: types that do not fit.
+        """
+        read = read_function(function, caller_locals(1))
+        name = checked_name(self._options.name or step_name(function), "step")
+        left, right = self._left._as_node(), self._right._as_node()
+        if self._options.on is None:
+            _check_keys(left, right)
+        is_lookup = self._options.within is None and self._options.history is None
+        _check_function(read, left, right, self._options, has_context=is_lookup)
+        node: MapNode | StreamJoinNode
+        if is_lookup:
+            node = self._look_up(name, read, left, right)
+        else:
+            node = self._pair(name, read, left, right)
+        if self._options.to is not None:
+            add_sink(node, self._app._sink_topic(self._options.to, node))
+        return StreamFunction(self._app, node)
+
+    def _look_up(self, name: str, read: Function, left: Node, table: Node) -> MapNode:
+        node = MapNode(
+            name=name,
+            key_serde=_key_serde(read, left, left if self._options.on else table),
+            value_serde=result_serde(read),
+            on_error=self._options.on_error,
+            function=read,
+            input_key_serde=left.key_serde or (None if self._options.on else table.key_serde),
+            is_inner=self._options.how == "inner",
+        )
+        if isinstance(table, GlobalTableNode):
+            node.global_table = table
+            assert self._options.on is not None
+            node.global_key = _lookup_key(self._options.on, table)
+        else:
+            assert isinstance(table, StoreNode), table
+            node.table = table
+        left.add(node)
+        return node
+
+    def _pair(self, name: str, read: Function, left: Node, right: Node) -> StreamJoinNode:
+        options = self._options
+        if read.form is not Form.PLAIN:
+            what = "two streams" if options.history is None else "with history="
+            raise ConfigError(
+                f"{name} joins {what}: it must be a plain function of the two values",
+                hint="do the rest in a separate step after the join",
+            )
+        key_serde = left.key_serde or right.key_serde or STR
+        common: dict[str, Any] = {
+            "name": name,
+            "key_serde": _key_serde(read, left, right) or STR,
+            "value_serde": result_serde(read),
+            "on_error": options.on_error,
+            "state_key_serde": key_serde,
+            "state_serde": BYTES,
+            "function": read,
+            "side_serdes": (known_value_serde(left), known_value_serde(right)),
+            "how": options.how,
+            "grace_ms": to_ms(options.grace),
+            "late_topic": late_topic(self._app, left, options.late),
+            "idle_close_ms": None if options.idle_close is None else to_ms(options.idle_close),
+        }
+        if options.history is None:
+            before_ms, after_ms = _bounds(options.within)
+            node = StreamJoinNode(**common, before_ms=before_ms, after_ms=after_ms)
+            connect_join(node, left, right)
+        else:
+            node = AsOfJoinNode(**common, history_ms=to_ms(options.history))
+            connect_join(node, left)
+            right.add(node)
+        return node
+
+
+class TableJoinDecorator(Generic[K, A, B]):
+    """`@app.join(table, table)`."""
+
+    def __init__(
+        self, app: App, left: Table[K, Any], right: Table[K, Any], options: JoinOptions
+    ) -> None:
+        self._app = app
+        self._left = left
+        self._right = right
+        self._options = options
+
+    def __call__(
+        self, function: Callable[[A, B], R | None]
+    ) -> TableFunction[[A, B], R | None, K, R]:
+        """Add the table.
+
+        Raises:
+            ConfigError: a function that cannot be a step.
+            TopologyError: types that do not fit or are not known.
+        """
+        read = read_function(function, caller_locals(1))
+        left, right = self._left._as_node(), self._right._as_node()
+        name = checked_name(self._options.name or step_name(function), "table")
+        if read.form is not Form.PLAIN:
+            raise ConfigError(
+                f"{name} joins two tables: it must be a plain function of the two values"
+            )
+        _check_function(read, left, right, self._options, has_context=False)
+        serde = result_serde(read)
+        if serde is None:
+            raise TopologyError(
+                f"the return type of {name} is not known",
+                code="TYPE_UNKNOWN",
+                hint="annotate its result: the table keeps it",
+            )
+        node: TableJoinNode | ForeignKeyJoinNode
+        if self._options.foreign_key is None:
+            _check_keys(left, right)
+            node = self._join(name, function, serde, left, right)
+        else:
+            node = self._join_by_foreign_key(name, function, serde, left, right)
+        if self._options.to is not None:
+            add_sink(node, self._app._sink_topic(self._options.to, node))
+        return TableFunction(self._app, node, function)
+
+    def _join(
+        self,
+        name: str,
+        function: Callable[[Any, Any], Any],
+        serde: Serde[Any],
+        left: StoreNode,
+        right: StoreNode,
+    ) -> TableJoinNode:
+        key_serde = left.key_serde or right.key_serde or STR
+        node = TableJoinNode(
+            name=name,
+            key_serde=key_serde,
+            value_serde=serde,
+            on_error=self._options.on_error,
+            state_key_serde=key_serde,
+            state_serde=serde,
+            function=function,
+            tables=(left, right),
+            how=self._options.how,
+        )
+        connect_join(node, left, right)
+        return node
+
+    def _join_by_foreign_key(
+        self,
+        name: str,
+        function: Callable[[Any, Any], Any],
+        serde: Serde[Any],
+        left: StoreNode,
+        right: StoreNode,
+    ) -> ForeignKeyJoinNode:
+        """Send left rows to the right table's partitions, and route the responses back."""
+        fk = self._options.foreign_key
+        assert fk is not None
+        getter: Callable[[str], Any] = itemgetter if is_dict(left.result_serde.type) else attrgetter
+        key_of = fk if callable(fk) else getter(fk)
+        subscribe = SubscribeNode(
+            name=f"{name}-subscription",
+            key_serde=right.state_key_serde,
+            value_serde=SUBSCRIPTION,
+            key_of=key_of,
+            foreign_key=_lookup_key(key_of, right),
+            key_field=fk if isinstance(fk, str) else None,
+            row_serde=left.result_serde,
+        )
+        left.add(subscribe)
+        subscriptions = SubscriptionsNode(
+            name=f"{name}-subscriptions",
+            key_serde=left.state_key_serde,
+            value_serde=ANSWER,
+            state_key_serde=BYTES,
+            state_serde=BYTES,
+            on_error=self._options.on_error,
+            function=function,
+            row_serde=left.result_serde,
+            joined_serde=serde,
+            table=right,
+            is_inner=self._options.how == "inner",
+        )
+        subscribe.add(subscriptions)
+        changes = JoinInputNode(
+            name=subscriptions.name,
+            key_serde=right.key_serde,
+            value_serde=right.value_serde,
+            side=1,
+        )
+        right.add(changes)
+        changes.add(subscriptions)
+        answers = KeyNode(
+            name=f"{name}-answer",
+            key_serde=left.state_key_serde,
+            value_serde=ANSWER,
+            key_of=None,
+        )
+        subscriptions.add(answers)
+        node = ForeignKeyJoinNode(
+            name=name,
+            key_serde=left.state_key_serde,
+            value_serde=serde,
+            state_key_serde=left.state_key_serde,
+            state_serde=serde,
+        )
+        answers.add(node)
+        return node
+
+
+def _lookup_key(key_of: Callable[[Any], Any], table: Node) -> Callable[[Any], bytes | None]:
+    """A function from a value to the encoded key of the row that it refers to."""
+    serde = table.state_key_serde if isinstance(table, StoreNode) else table.key_serde
+    assert serde is not None, table.name
+
+    takes_any_type = serde.format == "json"
+
+    def key_bytes(value: Any) -> bytes | None:
+        if (key := key_of(value)) is None:
+            return None
+        try:
+            encoded = serde.encode(key)
+            if takes_any_type:
+                serde.decode(encoded)
+            return encoded
+        except (TypeError, ValueError) as error:
+            raise TypeError(
+                f"{table.name} has keys of type {type_name(serde.type)}, and {key!r} is not one:"
+                f" declare it with key={type(key).__name__}, or convert the key"
+            ) from error
+
+    return key_bytes
+
+
+def _check_function(
+    read: Function, left: Node, right: Node, options: JoinOptions, *, has_context: bool
+) -> None:
+    """Check that the function accepts the join's arguments, including None."""
+    given = [given_by(left), given_by(right)]
+    if options.how != "inner":
+        given[1] = or_none(given[1])
+    if options.how == "outer":
+        given[0] = or_none(given[0])
+    check_arguments(read, given, injectable=(Ctx,) if has_context else ())
+    check_returns(read, wants_result=options.to is not None)
+
+
+def _check_keys(left: Node, right: Node) -> None:
+    """Records are joined by the bytes of their keys.
+
+    Raises:
+        TopologyError: the keys are of different types.
+    """
+    one, other = left.key_serde, right.key_serde
+    if one is not None and other is not None and one != other:
+        first, second = (
+            s.name if one.type == other.type else type_name(s.type) for s in (one, other)
+        )
+        raise TopologyError(
+            f"{left.name} has keys of type {first}, {right.name} of type {second}:"
+            " no record would match",
+            code="TYPE_MISMATCH",
+            hint=f'give one of them the other\'s keys: .by(lambda value: ..., name="{left.name}-by-...")',
+        )
+
+
+def _key_serde(read: Function, left: Node, right: Node) -> Serde[Any] | None:
+    if read.key_type is not UNSET:
+        return key_serde_for(read.key_type)
+    return left.key_serde or right.key_serde
+
+
+def _bounds(within: Within | None) -> tuple[int, int]:
+    """How far before and after the left record the right one may be, in ms.
+
+    Raises:
+        ConfigError: bounds in the wrong order, or that cannot be read.
+    """
+    assert within is not None
+    if not isinstance(within, tuple):
+        return to_ms(within), to_ms(within)
+    lower_ms, upper_ms = (_signed_ms(bound) for bound in within)
+    if lower_ms > upper_ms:
+        raise ConfigError(f"within={within!r} begins after it ends", hint='as in ("-5m", "10m")')
+    return -lower_ms, upper_ms
+
+
+def _signed_ms(bound: Duration) -> int:
+    if isinstance(bound, str) and bound.strip().startswith("-"):
+        return -to_ms(bound.strip()[1:])
+    if isinstance(bound, str):
+        return to_ms(bound.strip().removeprefix("+"))
+    ms = bound if isinstance(bound, int) else round(bound.total_seconds() * 1000)
+    return ms

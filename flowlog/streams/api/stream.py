@@ -1,0 +1,621 @@
+"""`Stream` and `Topic`: the chainable API. Every method adds a step to the app's graph."""
+
+from __future__ import annotations
+
+import inspect
+from abc import abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, ParamSpec, Self, TypeVar, overload
+
+from flowlog.errors import ConfigError
+from flowlog.streams.durations import Duration
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions import (
+    Form,
+    Function,
+    annotations_of,
+    caller_locals,
+    read_function,
+    signature_of,
+)
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.probe import key_type_of
+from flowlog.streams.serdes.resolve import key_serde_for, serde_for
+from flowlog.streams.serdes.serde import STR, Serde, plain_of
+from flowlog.streams.serdes.typed_json import type_name
+from flowlog.streams.topology.checks import (
+    STEP_INJECTABLE,
+    check_arguments,
+    check_returns,
+    class_of,
+    fits,
+    given_by,
+    shown,
+)
+from flowlog.streams.topology.names import WALL_TIMERS_SUFFIX, checked_name, step_name
+from flowlog.streams.topology.nodes import (
+    FilterNode,
+    FunctionNode,
+    KeyNode,
+    MapNode,
+    MergeNode,
+    Node,
+    ScheduleNode,
+    SinkNode,
+    SourceNode,
+    StatefulNode,
+    StoreNode,
+    TableKeyNode,
+)
+from flowlog.streams.topology.table_rows import change_serde
+from flowlog.streams.topology.topics import Partitioner, TimestampOf
+from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
+from flowlog.streams.windows.kinds import WindowKind
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from flowlog.streams.connection.feeds import Feed
+    from flowlog.streams.connection.records import Record, Sent
+    from flowlog.streams.connectors.protocols import Sink
+    from flowlog.streams.on_error import OnError
+    from flowlog.streams.queries.texts import Time
+    from flowlog.streams.records import Headers, Tombstone
+
+    from .app import App
+    from .table import Table, WindowedTable
+
+P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
+K = TypeVar("K")
+K2 = TypeVar("K2")
+V = TypeVar("V")
+R = TypeVar("R")
+
+
+class StreamLike(Generic[K, V]):
+    """Anything that records come from."""
+
+    _app: App
+    _is_table: ClassVar[bool] = False
+
+    @abstractmethod
+    def _as_node(self) -> Node:
+        """The step that produces these records."""
+
+    def to(
+        self,
+        topic: str | Topic[K, V] | Sink,
+        *,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> Self:
+        """Write every record to a topic or to a sink of `fl.io`, and return this stream for chaining.
+
+        A topic given only by name gets the types of the records.
+
+        Args:
+            name: a sink's name, under which it keeps its offsets; like "totals-sql" unless given.
+            on_error: for a row that a sink cannot write; the app's policy unless given.
+        """
+        if not isinstance(topic, str | Topic):
+            self._app._add_sink(self, topic, name, on_error)
+            return self
+        if name is not None or on_error is not None:
+            raise ConfigError("name= and on_error= are for a sink, not for a topic")
+        node = self._as_node()
+        add_sink(node, self._app._sink_topic(topic, node))
+        self._app._changed()
+        return self
+
+    def filter(self, predicate: Callable[[V], object], *, name: str | None = None) -> Stream[K, V]:
+        """Only the records for whose value the function is true."""
+        parent = self._as_node()
+        node = FilterNode(
+            name=name or default_name(predicate, parent, "filter"),
+            key_serde=parent.key_serde,
+            value_serde=parent.value_serde,
+            function=checked_predicate(predicate),
+        )
+        parent.add(node)
+        return Stream(self._app, node)
+
+    def map(
+        self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
+    ) -> Stream[K, R]:
+        """Apply the function to every value; use `@app.stream` for anything larger.
+
+        Args:
+            value: the type of the results, where the function is not annotated and it matters.
+        """
+        parent = self._as_node()
+        read, serde = read_mapper(function, parent, value)
+        node = MapNode(
+            name=name or default_name(function, parent, "map"),
+            key_serde=parent.key_serde,
+            value_serde=serde,
+            function=read,
+            input_key_serde=parent.key_serde,
+            takes_deletes=read.takes_none(0),
+        )
+        parent.add(node)
+        return Stream(self._app, node)
+
+    def repartition(self, *, name: str, partitions: int | None = None) -> Stream[K, V]:
+        """Send the records through an internal topic without changing their keys.
+
+        For streams whose topics have different numbers of partitions and are to be joined.
+        """
+        parent = self._as_node()
+        node = KeyNode(
+            name=checked_name(name, "step"),
+            key_serde=parent.key_serde or STR,
+            value_serde=parent.value_serde,
+            key_of=None,
+            partitions=partitions,
+        )
+        parent.add(node)
+        return Stream(self._app, node)
+
+    def group_by(
+        self,
+        key_of: Callable[[V], K2 | None],
+        *,
+        name: str,
+        key: type[K2] | None = None,
+        partitions: int | None = None,
+    ) -> Stream[K2, V]:
+        """Give every record a new key; records for which it is None are left out.
+
+        If a stateful step follows, the records go through the topic `<app>-<name>-repartition`, so
+        that one task sees all records of a key.
+
+        Args:
+            key: the key's type, if it cannot be inferred from the function.
+            partitions: the repartition topic's partition count; defaults to the source's.
+        """
+        return Stream(self._app, add_key(self._as_node(), key_of, name, key, partitions))
+
+    def by(
+        self,
+        key_of: Callable[[V], K2 | None],
+        *,
+        name: str,
+        key: type[K2] | None = None,
+        partitions: int | None = None,
+    ) -> Stream[K2, V]:
+        """The same as `group_by`."""
+        return self.group_by(key_of, name=name, key=key, partitions=partitions)
+
+    @overload
+    def count(
+        self, *, name: str, emit: EmitOption = "update", backfill: bool = False
+    ) -> Table[K, int]: ...
+    @overload
+    def count(
+        self,
+        *,
+        name: str,
+        window: WindowKind,
+        emit: EmitOption = "update",
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+    ) -> WindowedTable[K, int]: ...
+    def count(
+        self,
+        *,
+        name: str,
+        window: WindowKind | None = None,
+        emit: EmitOption = "update",
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+        backfill: bool = False,
+    ) -> Table[K, int] | WindowedTable[K, int]:
+        """A table of how many records each key has had; with a window, in each window.
+
+        The other arguments are as in `app.table`.
+
+        Raises:
+            ConfigError: options that do not go together.
+        """
+        return self._app._count(
+            self,
+            name=name,
+            window=window,
+            emit=emit,
+            late=late,
+            idle_close=idle_close,
+            backfill=backfill,
+        )
+
+
+class Mergeable(StreamLike[K, V]):
+    """A stream that can be merged with others; tables cannot, only their changes."""
+
+    def merge(self, *others: str | StreamLike[K, V], name: str | None = None) -> Stream[K, V]:
+        """The records of this stream and of others, in the order in which they come."""
+        streams = [self._app._stream(one, "stream.merge(other)") for one in (self, *others)]
+        return Stream(self._app, add_merge([one._as_node() for one in streams], name))
+
+    def to_table(self, *, name: str) -> Table[K, V]:
+        """A table of each key's latest value; a delete removes the key."""
+        return self._app._to_table(self, name)
+
+
+class Stream(Mergeable[K, V]):
+    """The records that a step emits."""
+
+    def __init__(self, app: App, node: Node) -> None:
+        self._app = app
+        self._node = node
+        app._changed()
+
+    @property
+    def name(self) -> str:
+        """The step's name."""
+        return self._node.name
+
+    def __repr__(self) -> str:
+        return f"<stream {self._node.name}>"
+
+    def _as_node(self) -> Node:
+        return self._node
+
+
+class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
+    """A decorated function: the stream of its results, still callable as the function."""
+
+    def __init__(self, app: App, node: FunctionNode) -> None:
+        super().__init__(app, node)
+        self.__wrapped__ = node.function.call
+        self.__name__ = getattr(node.function.call, "__name__", node.name)
+        self.__doc__ = node.function.call.__doc__
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
+        result: T = self.__wrapped__(*args, **kwargs)
+        return result
+
+    def on_timer(self, name: str, *, wall_clock: bool = False) -> Callable[[F], F]:
+        """Decorate the function that `ctx.timer(name, ...)` of this step calls.
+
+        It may ask for `fl.Ctx`, the step's `fl.State`, and its `fl.StateMap`s by their names. Its
+        results go where the step's go.
+
+        Args:
+            wall_clock: the timer uses the worker's clock instead of stream time, and so fires
+                without new records. It waits for the records from before its time.
+
+        Raises:
+            ConfigError: the step has no state, or the function cannot be called.
+            TopologyError: its state or its results are of other types than the step's.
+        """
+        if not isinstance(name, str):
+            raise ConfigError("a timer needs a name", hint=f'@{self.__name__}.on_timer("due")')
+
+        def add(function: F) -> F:
+            handler = read_function(function, caller_locals(1))
+            add_timer(self._node, name, handler, wall_clock=wall_clock)
+            self._app._changed()
+            return function
+
+        return add
+
+
+class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
+    """A topic of the app, as a source of records, as a place to write them to, or both."""
+
+    def __init__(
+        self,
+        app: App,
+        name: str,
+        *,
+        key_serde: Serde[Any] | None,
+        value_serde: Serde[Any],
+        timestamp_of: TimestampOf | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        partitioner: Partitioner | None = None,
+    ) -> None:
+        super().__init__(
+            checked_name(name, "topic"),
+            key_serde=key_serde,
+            value_serde=value_serde,
+            timestamp_of=timestamp_of,
+            partitions=partitions,
+            config=config,
+            partitioner=partitioner,
+        )
+        self._app = app
+
+    def _as_node(self) -> SourceNode:
+        return self._app._source_of(self)
+
+    async def send(
+        self,
+        value: V | type[Tombstone],
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+    ) -> Sent:
+        """Write a record from outside the app's steps; return when the broker has acknowledged it.
+
+        Raises:
+            ConfigError: a part of the record has the wrong type. Nothing is sent.
+            ClientError: the broker refuses it, or is away for 30 s.
+        """
+        from flowlog.streams.connection import calls
+
+        calls.refuse_in_step("topic.send()", "ctx.send() commits a record with the step's input")
+        return await calls.send(self._app._connection(), self, value, key, timestamp, headers)
+
+    def subscribe(self, *, start: Time = "now") -> Feed[Record[K, V]]:
+        """The committed records of all partitions, for `async for`.
+
+        Args:
+            start: "now", "earliest", or a time: "-1h", a datetime, ms since 1970.
+        """
+        from flowlog.streams.connection import calls
+
+        return calls.subscribe(self._app._connection(), self, start)
+
+
+def read_mapper(
+    function: Callable[..., Any], parent: Node, value_type: Any
+) -> tuple[Function, Serde[Any] | None]:
+    """The function of a `map`, and the serde of its results if their type is known.
+
+    Raises:
+        ConfigError: it is not a plain function of one value.
+    """
+    read = read_function(function)
+    if read.form is not Form.PLAIN:
+        raise ConfigError(
+            "map takes a plain function", hint="use @app.stream for other kinds of function"
+        )
+    check_arguments(read, [given_by(parent)])
+    check_returns(read, wants_result=True)
+    result = read.result_type if value_type is None else value_type
+    if result is UNSET and parent.value_serde is not None:
+        result = key_type_of(function, parent.value_serde.type)
+    return read, None if result is UNSET else serde_for(result)
+
+
+def checked_predicate(predicate: F) -> F:
+    """Raises ConfigError for a coroutine or a generator, whose result is always true."""
+    if inspect.iscoroutinefunction(predicate) or inspect.isgeneratorfunction(predicate):
+        raise ConfigError(
+            "filter takes a plain function",
+            hint="use @app.stream, and return None to drop a record",
+        )
+    _check_takes_one_value(predicate)
+    return predicate
+
+
+def _check_takes_one_value(function: Callable[..., Any]) -> None:
+    """Raises ConfigError unless a filter or key function can be called with a value alone."""
+    with suppress(ValueError):  # Some built-in functions have no signature.
+        try:
+            signature_of(function).bind(None)
+        except TypeError:
+            raise ConfigError(
+                f"{getattr(function, '__name__', function)} must take one value and nothing else",
+                hint="a function under @app.stream can take fl.Ctx, drop records and set keys",
+            ) from None
+
+
+def default_name(function: Callable[..., Any], parent: Node, what: str) -> str:
+    """The name of a `filter` or `map` that was given none."""
+    name = getattr(function, "__name__", "<lambda>")
+    return f"{parent.name}-{what}" if name == "<lambda>" else step_name(function)
+
+
+def add_timer(step: Node, name: str, handler: Function, *, wall_clock: bool) -> None:
+    """See `StreamFunction.on_timer`."""
+    if not isinstance(step, StatefulNode):
+        raise ConfigError(
+            f"{step.name} has no state, so it cannot have timers",
+            hint="use a function under @app.stream with a parameter like state: fl.State[int]",
+        )
+    if handler.form is Form.COROUTINE:
+        raise ConfigError(f"{handler.name} handles a timer and cannot be async", hint="use def")
+    if checked_name(name, "timer") in step.timers | step.wall_timers:
+        raise ConfigError(f'{step.name} has two functions for timer "{name}"', hint="rename one")
+    check_arguments(handler, [], injectable=STEP_INJECTABLE)
+    check_returns(handler, wants_result=False)
+    own = step.function
+    _check_same_state(handler, own)
+    has_results = handler.result_type not in (UNSET, type(None))
+    has_same_types = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
+    if has_results and not has_same_types:
+        raise TopologyError(
+            f"{handler.name} and {own.name} emit to the same stream, but their results differ in"
+            " type",
+            code="TYPE_MISMATCH",
+            hint=f"annotate both alike, as -> {shown(handler.result_type)} | None, or use ctx.send",
+        )
+    if wall_clock:
+        step.wall_timers[name] = handler
+        step.wall_schedule = step.wall_schedule or ScheduleNode(name=step.name + WALL_TIMERS_SUFFIX)
+    else:
+        step.timers[name] = handler
+        step.schedule = step.schedule or ScheduleNode(name=f"{step.name}-timers")
+
+
+def _check_same_state(handler: Function, own: Function) -> None:
+    if handler.state_type not in (UNSET, own.state_type):
+        raise TopologyError(
+            f"{handler.name} gets the state of {own.name}, which is of another type",
+            code="TYPE_MISMATCH",
+            hint=f"add the same fl.State to {own.name}"
+            if own.state_type is UNSET
+            else f"fl.State[{shown(own.state_type)}]",
+        )
+    for name, types in handler.map_types.items():
+        if own.map_types.get(name) != types:
+            raise TopologyError(
+                f"{handler.name} asks for the map {name}, but {own.name} has none of that name and type",
+                code="TYPE_MISMATCH",
+                hint="give the parameter the same name and annotation in both functions",
+            )
+
+
+def add_merge(parents: Sequence[Node], name: str | None = None) -> MergeNode:
+    """Add a step that merges the records of several parents."""
+    node = MergeNode(
+        name=name or "-and-".join(parent.name for parent in parents),
+        key_serde=_same(parents, lambda parent: parent.key_serde, "keys"),
+        value_serde=_same(parents, lambda parent: parent.value_serde, "values"),
+    )
+    for parent in parents:
+        parent.add(node)
+    return node
+
+
+def _same(
+    parents: Sequence[Node], serde_of: Callable[[Node], Serde[Any] | None], what: str
+) -> Serde[Any] | None:
+    """The serde that the merged streams share.
+
+    Raises:
+        TopologyError: they differ.
+    """
+    known = {
+        serde: parent for parent in parents if (serde := plain_of(serde_of(parent))) is not None
+    }
+    if len(known) > 1:
+        (one, first), (other, second) = list(known.items())[:2]
+        raise TopologyError(
+            f"{first.name} has {what} of type {type_name(one.type)}, {second.name} of type"
+            f" {type_name(other.type)}: they cannot be merged",
+            code="TYPE_MISMATCH",
+            hint="convert one of them to the type of the other with map() first",
+        )
+    return next(iter(known), None)
+
+
+def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
+    """Add a sink after `parent`.
+
+    Raises:
+        TopologyError: the topic's keys or values are of another type.
+    """
+    _check_value(parent, topic)
+    own, wanted = parent.key_serde, plain_of(topic.key_serde)
+    # A windowed table's key serde knows more about the windows than `fl.Windowed[K]` does.
+    is_windowed = (
+        own is not None
+        and wanted is not None
+        and own.type == wanted.type
+        and wanted.format == "windowed"
+    )
+    if own is not None and wanted is not None and own != wanted and not is_windowed:
+        raise TopologyError(
+            f"{parent.name} has keys of type {type_name(own.type)},"
+            f" topic {topic.name} wants {type_name(wanted.type)}",
+            code="TYPE_MISMATCH",
+            hint="declare the topic with key= of the same type",
+        )
+    if is_windowed:
+        topic.key_serde = own
+    topic.written_key_serde = topic.written_key_serde or own
+    parent.add(SinkNode(name=topic.name, key_serde=own, value_serde=topic.value_serde, topic=topic))
+
+
+def _check_value(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
+    """A dictionary and a class with fields are the same JSON: either may stand for the other."""
+    source, given = given_by(parent)
+    wanted = topic.value_serde.type
+    if not fits(given, wanted) and dict not in (class_of(given), class_of(wanted)):
+        raise TopologyError(
+            f"{source} gives {type_name(given)}, topic {topic.name} wants {type_name(wanted)}",
+            code="TYPE_MISMATCH",
+            hint=f"declare the topic with value={type_name(given)}, or map() to its type",
+        )
+
+
+def add_key(
+    parent: Node,
+    key_of: Callable[[Any], Any],
+    name: str,
+    key_type: Any,
+    partitions: int | None,
+) -> KeyNode:
+    """Add a step that sets keys.
+
+    Raises:
+        TopologyError: the key type cannot be inferred.
+    """
+    if not callable(key_of):
+        raise ConfigError(
+            f"{name}: {key_of!r} is not a function of the value",
+            hint="as in lambda click: click.page",
+        )
+    node = KeyNode(
+        name=checked_name(name, "step"),
+        key_serde=_key_serde(parent, key_of, name, key_type),
+        value_serde=parent.value_serde,
+        key_of=key_of,
+        partitions=partitions,
+    )
+    parent.add(node)
+    return node
+
+
+def add_row_key(
+    table: StoreNode,
+    key_of: Callable[[Any], Any],
+    name: str,
+    key_type: Any,
+    partitions: int | None,
+) -> TableKeyNode:
+    """Add a step that groups the rows of a table by another key.
+
+    Raises:
+        TopologyError: the key type cannot be inferred.
+    """
+    node = TableKeyNode(
+        name=checked_name(name, "step"),
+        key_serde=_key_serde(table, key_of, name, key_type),
+        value_serde=change_serde(table.result_serde),
+        key_of=key_of,
+        row_serde=table.result_serde,
+        partitions=partitions,
+    )
+    table.add(node)
+    return node
+
+
+def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: Any) -> Serde[Any]:
+    _check_takes_one_value(key_of)
+    if key_type is None:
+        key_type = annotations_of(key_of).get("return", UNSET)
+    if key_type is UNSET and parent.value_serde is not None:
+        key_type = key_type_of(key_of, parent.value_serde.type)
+    if key_type is UNSET:
+        raise TopologyError(
+            f"cannot infer the type of the keys that {name} makes",
+            code="TYPE_UNKNOWN",
+            hint="declare it: key=str",
+        )
+    return key_serde_for(key_type)
+
+
+def checked_emit(emit: EmitOption, window: WindowKind | None, late: Any, idle_close: Any) -> Emit:
+    """Parse and validate `emit=`.
+
+    Raises:
+        ConfigError: an invalid value, or window options without a window.
+    """
+    if window is not None and not isinstance(window, WindowKind):
+        raise ConfigError(f"window={window!r} is not a window", hint='fl.tumbling("1m")')
+    needs_window = emit_of(emit).when in (When.CLOSE, When.CHANGE)
+    if window is None and (needs_window or late is not None or idle_close is not None):
+        raise ConfigError(
+            'emit="close", fl.changes(), late and idle_close are for tables with window=',
+            hint='window=fl.tumbling("1m")',
+        )
+    return emit_of(emit)

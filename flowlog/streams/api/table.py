@@ -1,0 +1,481 @@
+"""`Table` and `WindowedTable`: state per key that can be read, queried and joined."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
+
+from flowlog.errors import ConfigError
+from flowlog.streams.deprecated import open_windows_error, warn_deprecated
+from flowlog.streams.durations import Duration
+from flowlog.streams.errors import NotHereError, TopologyError
+from flowlog.streams.functions import caller_locals, read_function
+from flowlog.streams.key_warnings import MissedKeys
+from flowlog.streams.queries.texts import Time
+from flowlog.streams.reading import (
+    WAIT,
+    Answer,
+    LocalView,
+    LocalWindows,
+    Reader,
+    Scan,
+    Window,
+    read_options,
+    warn_if_incomplete,
+)
+from flowlog.streams.records import UNSET, Windowed
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.checks import check_returns
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    GlobalTableNode,
+    StoreNode,
+    TableJoinNode,
+    connect_join,
+)
+from flowlog.streams.topology.table_rows import check_may_read
+
+from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
+
+if TYPE_CHECKING:
+    from flowlog.streams.connection.feeds import Feed
+
+    from .app import App
+
+P = ParamSpec("P")
+T = TypeVar("T")
+K = TypeVar("K")
+K2 = TypeVar("K2")
+V = TypeVar("V")
+R = TypeVar("R")
+
+
+class _TableBase(StreamLike[K, V]):
+    _is_table = True
+
+    def __init__(self, app: App, node: StoreNode) -> None:
+        self._app = app
+        self._node = node
+        app._changed()
+
+    @property
+    def name(self) -> str:
+        """The table's name, which is its store's."""
+        return self._as_node().name
+
+    def __repr__(self) -> str:
+        return f"<table {self._as_node().name}>"
+
+    def _as_node(self) -> StoreNode:
+        return self._node
+
+    def _reader(self) -> Reader[Any, V]:
+        return Reader(self._as_node(), self._app._queries())
+
+    def changes(self, *, snapshot: bool = False) -> Feed[tuple[K, V | None]]:
+        """Key and value of each committed change from now on, for `async for`; None is a delete.
+
+        A window is deleted when its retention ends, or when its session is merged into another.
+
+        Args:
+            snapshot: first yield all rows. They are held in memory until they are yielded.
+        """
+        from flowlog.streams.connection import calls
+
+        return calls.changes(self._app._connection(), self._as_node(), snapshot=snapshot)
+
+    def _set_undo(self, function: Callable[..., Any]) -> None:
+        node = self._as_node()
+        assert isinstance(node, FoldNode), node
+        if not node.folds_rows:
+            raise ConfigError(
+                f"{node.name} folds stream records, which are never retracted: nothing would call"
+                " this",
+                hint="remove it; undo is only for a regrouped table: @app.table(table, by=...)",
+            )
+        read = read_function(function, caller_locals(2))
+        check_returns(read, wants_result=True)
+        node.undo, node.undo_takes_context = function, read.takes_context
+        self._app._changed()
+
+
+class Table(_TableBase[K, V]):
+    """A value per key. As a stream it emits every changed key once per commit.
+
+    A topic's table emits every row instead, if a stream is joined with a table made of those rows.
+    """
+
+    def filter(  # type: ignore[override]  # a table of a table
+        self, predicate: Callable[[V], object], *, name: str | None = None
+    ) -> Table[K, V]:
+        """The table of the rows for which the function is true; a row that stops matching is deleted."""
+        parent = self._as_node()
+        checked_predicate(predicate)
+        name = name or default_name(predicate, parent, "filter")
+        return self._derived(
+            name, lambda row, _: row if predicate(row) else None, parent.result_serde
+        )
+
+    def map(  # type: ignore[override]  # a table of a table
+        self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
+    ) -> Table[K, R]:
+        """A table with the function applied to each row. For its changes: `@app.stream(table)`.
+
+        Raises:
+            TopologyError: the result type is unknown; pass it as `value`.
+        """
+        parent = self._as_node()
+        name = name or default_name(function, parent, "map")
+        read, serde = read_mapper(function, parent, value)
+        if read.takes_context or read.key_type is not UNSET:
+            raise ConfigError(
+                f"{name} maps the rows of a table: it has no fl.Ctx and sets no keys",
+                hint="use @app.stream(table) for a stream of its changes",
+            )
+        if serde is None:
+            raise TopologyError(
+                f"the return type of {name} is not known",
+                code="TYPE_UNKNOWN",
+                hint="annotate its result, or pass value=",
+            )
+        return self._derived(name, lambda row, _: function(row), serde)
+
+    def repartition(self, *, name: str, partitions: int | None = None) -> NoReturn:
+        """Raises ConfigError: the result would be a stream of updates, and no longer a table."""
+        raise ConfigError(
+            f"{name}: table {self._as_node().name} cannot be repartitioned",
+            hint="repartition the stream that it is joined with, or join two tables with fk=; for"
+            " a stream of its changes, begin with @app.stream(table)",
+        )
+
+    def _derived(
+        self, name: str, function: Callable[[V, V], Any], serde: Serde[Any]
+    ) -> Table[K, Any]:
+        """A table derived from this one row by row, implemented as a self-join."""
+        parent = self._as_node()
+        node = TableJoinNode(
+            name=checked_name(name, "table"),
+            key_serde=parent.state_key_serde,
+            value_serde=serde,
+            state_key_serde=parent.state_key_serde,
+            state_serde=serde,
+            function=function,
+            tables=(parent, parent),
+            how="inner",
+        )
+        connect_join(node, parent)
+        return Table(self._app, node)
+
+    def group_by(
+        self,
+        key_of: Callable[[V], K2 | None],
+        *,
+        name: str,
+        key: type[K2] | None = None,
+        partitions: int | None = None,
+    ) -> Stream[K2, V]:
+        """Group the rows by another key, to be counted or folded.
+
+        A changed row is subtracted from its old group and added to its new one, so `count` counts
+        rows. A fold subtracts with `@fold.undo`. For a stream of changes: `@app.stream(table)`.
+        """
+        return Stream(self._app, add_row_key(self._as_node(), key_of, name, key, partitions))
+
+    @property
+    def local(self) -> LocalView[K, V]:
+        """The partitions in this process; see also `get`, which queries the owner."""
+        return LocalView(self._reader)
+
+    async def get(self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT) -> V | None:
+        """The key's value, from whichever worker has it.
+
+        Args:
+            stale_ok: allow a standby to answer; `ask` reports how stale it is.
+            wait: how long to wait while the key's partition moves to another worker.
+
+        Raises:
+            ConfigError: the key has the wrong type.
+            NotHereError: no worker answered in time.
+        """
+        return (await self.ask(key, stale_ok=stale_ok, wait=wait)).value
+
+    async def ask(
+        self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> Answer[V | None]:
+        """Like `get`, but also report where the value comes from and how stale it is."""
+        reader = self._reader()
+        query = reader.query(key)
+        try:
+            found = reader.queries.find_at_once(query)
+            rows, page = list(found), found.pages.popitem()[1]
+        except NotHereError:
+            rows, page, _ = await reader.find(query, read_options(wait, stale_ok))
+        value = reader.value(rows[0]) if rows else None
+        return Answer(value, page.partition, page.position, page.lag)
+
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        from_key: K | None = None,
+        to_key: K | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Scan[tuple[K, V]]:
+        """Keys and values from all workers, in the order of the keys' bytes: for `async for`.
+
+        Rows are fetched lazily, so the table may be larger than memory. Each row reflects the last
+        commit before it was fetched.
+
+        Args:
+            prefix: only keys whose bytes start with this.
+            from_key, to_key: only keys in `[from_key, to_key)`; keys are `str` or `bytes`.
+            limit: the maximum number of rows; unlimited by default.
+            stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
+        """
+        reader = self._reader()
+        query = reader.range_query(prefix, from_key, to_key)
+        rows = reader.queries.scan(query, read_options(wait, stale_ok))
+        return Scan(reader, rows, reader.item, limit)
+
+
+class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
+    """A value per key and window. As a stream its keys are `fl.Windowed[K]`."""
+
+    @overload
+    def to_table(self, *, name: str) -> Table[Windowed[K], V]: ...
+    @overload
+    def to_table(
+        self, *, name: str, row: Callable[[Windowed[K], V], R | None]
+    ) -> Table[Windowed[K], R]: ...
+    def to_table(
+        self, *, name: str, row: Callable[[Windowed[K], V], Any] | None = None
+    ) -> Table[Windowed[K], Any]:
+        """A table with a row for each key and window, to filter, map, join or group open windows.
+
+        A row is forgotten after its window's retention, here and in the tables made by `filter`,
+        `map` and joins. That is no delete: nothing is emitted, and no group subtracts the row.
+
+        Args:
+            row: makes the row from key and value, for steps that need the key; None: no row.
+        """
+        node = self._as_node()
+        assert isinstance(node, FoldNode), node
+        return self._app._window_rows(node, name, row)
+
+    def group_by(
+        self,
+        key_of: Callable[[V], K2 | None],
+        *,
+        name: str,
+        key: type[K2] | None = None,
+        partitions: int | None = None,
+    ) -> Stream[K2, V]:
+        """Group the closed windows by another key.
+
+        If the table emits windows before they are final, a step that would count each several times
+        is refused when the app starts.
+        """
+        return super().group_by(key_of, name=name, key=key, partitions=partitions)
+
+    def filter(
+        self, predicate: Callable[[V], object], *, name: str | None = None
+    ) -> Stream[Windowed[K], V]:
+        """The closed windows for which the function is true.
+
+        Raises:
+            TopologyError: the table emits windows before they are final.
+        """
+        self._check_final()
+        return super().filter(predicate, name=name)
+
+    def map(
+        self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
+    ) -> Stream[Windowed[K], R]:
+        """Apply the function to each closed window. Raises as `filter`."""
+        self._check_final()
+        return super().map(function, name=name, value=value)
+
+    def _check_final(self) -> None:
+        node = self._as_node()
+        if isinstance(node, FoldNode) and not node.emits_on_close:
+            raise open_windows_error(node.name)
+
+    @property
+    def local(self) -> LocalWindows[K, V]:
+        """The partitions in this process."""
+        return LocalWindows(self._reader())
+
+    def local_windows(self, key: K, *, since: Time | None = None) -> list[Window[V]]:
+        """Deprecated: use `table.local.windows`."""
+        warn_deprecated("table.local_windows()", "use table.local.windows()")
+        return self.local.windows(key, since=since)
+
+    async def windows(
+        self,
+        key: K,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> list[Window[V]]:
+        """The key's windows, the oldest first, from whichever worker has them.
+
+        Args:
+            since, until: only windows that overlap `[since, until)`. "-1h" is relative to
+                now, an int is ms since 1970; all retained windows by default. A `since` before the
+                retained windows logs a warning; `ask` reports it in `complete_since` instead.
+            limit: the maximum number of windows; unlimited by default.
+            stale_ok, wait: as for `Table.get`.
+
+        Raises:
+            ConfigError: the key has the wrong type, or a time cannot be parsed.
+            NotHereError: no worker answered in time.
+            StateError: WINDOWS_EXPIRED, the whole time range is past the retention.
+        """
+        answer = await self.ask(
+            key, since=since, until=until, limit=limit, stale_ok=stale_ok, wait=wait
+        )
+        warn_if_incomplete(self.name, answer.complete_since)
+        return answer.value
+
+    async def ask(
+        self,
+        key: K,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Answer[list[Window[V]]]:
+        """Like `windows`, but also report where they come from, and if any may be missing."""
+        reader = self._reader()
+        query = reader.query(key, since, until)
+        found, page, since_ms = await reader.find(query, read_options(wait, stale_ok), limit)
+        windows = list(map(reader.window, found))
+        return Answer(windows, page.partition, page.position, page.lag, since_ms)
+
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        from_key: K | None = None,
+        to_key: K | None = None,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Scan[tuple[K, Window[V]]]:
+        """Keys and windows from all workers, for `async for`: the oldest windows first, then by key.
+
+        Windows are ordered by start; sessions and sliding windows by end. The arguments are those
+        of `windows` and of `Table.scan`.
+        """
+        reader = self._reader()
+        query = reader.range_query(prefix, from_key, to_key, since, until)
+        rows = reader.queries.scan(query, read_options(wait, stale_ok))
+        return Scan(reader, rows, reader.window_item, limit)
+
+
+class TableFunction(Table[K, V], Generic[P, T, K, V]):
+    """A decorated fold: the table of its states, still callable as the function."""
+
+    def __init__(self, app: App, node: StoreNode, function: Callable[P, T]) -> None:
+        super().__init__(app, node)
+        self.__wrapped__ = function
+        self.__doc__ = function.__doc__
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self.__wrapped__(*args, **kwargs)
+
+    def undo(self, function: Callable[P, T]) -> Callable[P, T]:
+        """Decorate the function that subtracts a row from the state, for folds of a table.
+
+        Raises:
+            ConfigError: the fold is over a stream, whose records are never retracted.
+        """
+        self._set_undo(function)
+        return function
+
+
+class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
+    """A decorated windowed fold: the table of its states, still callable as the function."""
+
+    def __init__(self, app: App, node: FoldNode, function: Callable[P, T]) -> None:
+        super().__init__(app, node)
+        self._fold_node = node
+        self.__wrapped__ = function
+        self.__doc__ = function.__doc__
+
+    def undo(self, function: Callable[P, T]) -> Callable[P, T]:
+        """See `TableFunction.undo`; for folds of the rows of `WindowedTable.to_table`."""
+        self._set_undo(function)
+        return function
+
+    def merge(self, function: Callable[[V, V], V]) -> Callable[[V, V], V]:
+        """Decorate the function that merges the states of an earlier and a later session.
+
+        Session windows need it: a record that bridges two sessions merges them.
+        """
+        check_returns(read_function(function), wants_result=True)
+        self._fold_node.merge = function
+        self._app._changed()
+        return function
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self.__wrapped__(*args, **kwargs)
+
+
+class GlobalTable(Generic[K, V]):
+    """The latest value of each key of a topic, in the memory of every worker."""
+
+    def __init__(self, app: App, node: GlobalTableNode) -> None:
+        self._app = app
+        self._node = node
+        self._missed = MissedKeys("a lookup", node.name)
+
+    @property
+    def name(self) -> str:
+        """The table's name, which is its topic's."""
+        return self._node.name
+
+    def __repr__(self) -> str:
+        return f"<global table {self.name}>"
+
+    def _as_node(self) -> GlobalTableNode:
+        return self._node
+
+    def __getitem__(self, key: K) -> V:
+        """The value; raises KeyError."""
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
+    def get(self, key: K) -> V | None:
+        """The value, or None."""
+        key_serde, value_serde = self._node.key_serde, self._node.value_serde
+        assert key_serde is not None
+        assert value_serde is not None
+        found = self._rows().get(encoded := key_serde.encode(key))
+        if found is None:
+            self._missed.add(encoded, self._rows())
+        return None if found is None else value_serde.decode(found)
+
+    def items(self) -> Iterator[tuple[K, V]]:
+        """All keys and values."""
+        key_serde, value_serde = self._node.key_serde, self._node.value_serde
+        assert key_serde is not None
+        assert value_serde is not None
+        for key, value in list(self._rows().items()):
+            yield key_serde.decode(key), value_serde.decode(value)
+
+    def _rows(self) -> Mapping[bytes, bytes]:
+        check_may_read(self.name)
+        return self._app._queries().rows_of(self.name)

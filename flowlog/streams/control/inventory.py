@@ -1,0 +1,228 @@
+"""An app's resources on its cluster: offsets, workers and internal topics.
+
+With the app's code, the inventory is exact. Without it, tables and topics come from the commit
+metadata, and other topics are recognized by name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.client.groups import GroupMember, describe_group, list_groups
+from flowlog.client.offsets import Partition
+from flowlog.client.topics import describe_topics
+from flowlog.streams.stored.positions import (
+    TaskPosition,
+    committed_positions,
+    last_definition,
+    read_commits,
+)
+from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.names import (
+    CRON_SUFFIX,
+    DEFINITION_SUFFIX,
+    changelog_topic,
+    cron_topic,
+    definition_topic,
+    reset_topic,
+)
+from flowlog.streams.topology.topology import Topology
+
+from .definition_log import read_definitions
+
+_KINDS: Final = ("changelog", "repartition")
+
+
+@dataclass(frozen=True)
+class Inventory:
+    """An app's commits and topics.
+
+    positions: what it committed with its offsets, by topic and partition.
+    partition_counts: of all topics of the cluster.
+    internal_topics: the app's own.
+    unused_topics: those that look like the app's and that no step of it uses; needs the code.
+    foreign_offsets: the group's offsets that another program has set.
+    taken_topics: internal topics of the code that belong to another app, with that app's name.
+    topic_ids: of the topics that the code reads or owns.
+    fresh: the partitions whose offsets a flowlog command has set; see `NOTHING_READ`.
+    definitions: its definition log, oldest first; needs the code.
+    unlisted_topics: those that its commits or code name, and that are absent or hidden by ACLs.
+    """
+
+    app: str
+    positions: Mapping[tuple[str, int], TaskPosition]
+    partition_counts: Mapping[str, int]
+    internal_topics: tuple[str, ...]
+    unused_topics: tuple[str, ...]
+    foreign_offsets: Mapping[Partition, int] = field(default_factory=dict)
+    taken_topics: Mapping[str, str] = field(default_factory=dict)
+    topic_ids: Mapping[str, str] = field(default_factory=dict)
+    fresh: frozenset[Partition] = frozenset()
+    definitions: tuple[Definition, ...] = ()
+    unlisted_topics: frozenset[str] = frozenset()
+
+    @property
+    def has_first_format(self) -> bool:
+        """Whether a worker has yet to convert the app's state; see `runtime/upgrading`."""
+        return any(position.format == 1 for position in self.positions.values())
+
+    @property
+    def is_resetting(self) -> bool:
+        """Whether a reset has begun and not ended."""
+        return reset_topic(self.app) in self.partition_counts
+
+    @property
+    def producers(self) -> tuple[str, ...]:
+        """The transactional ids of the workers that did not release their tasks."""
+        return tuple(sorted({one.producer for one in self.positions.values()} - {""}))
+
+    @property
+    def tables(self) -> set[str]:
+        """The tables that the commits name."""
+        return {name for position in self.positions.values() for name in position.stores}
+
+    @property
+    def cron_topics(self) -> set[str]:
+        """The empty topics of the crons that the commits name."""
+        return {
+            topic
+            for (topic, _), position in self.positions.items()
+            if topic.endswith(CRON_SUFFIX)
+            and position.offset <= 0
+            and any(topic == cron_topic(self.app, name) for name in position.stores)
+        }
+
+    @property
+    def sorted_topics(self) -> frozenset[str]:
+        """The repartition topics that were read in timestamp order."""
+        return frozenset(topic for position in self.positions.values() for topic in position.done)
+
+    @property
+    def abandoned_topics(self) -> list[str]:
+        """The unused topics that the commits name, so that they are surely the app's."""
+        return sorted(_named(self.app, self.positions.values()) & set(self.unused_topics))
+
+    @property
+    def definition(self) -> Definition:
+        """What the stored state was made with, as far as that is known."""
+        return self._last_definition[0]
+
+    @property
+    def lost_definitions(self) -> Mapping[str, str]:
+        """By store, the id in its last commit, where the definition log lacks that id."""
+        return self._last_definition[1]
+
+    @cached_property
+    def _last_definition(self) -> tuple[Definition, Mapping[str, str]]:
+        if self.positions or not self.definitions:
+            by_id = {one.id: one for one in self.definitions}
+            return last_definition(self.positions.values(), by_id.get)
+        last, stores = self.definitions[-1], {}  # The commits have expired, or were overwritten.
+        for name, store in last.stores.items():
+            topic = changelog_topic(self.app, name)
+            if last.is_same_topic(topic, self.topic_ids.get(topic, "")):
+                stores[name] = store
+        return Definition(stores), {}
+
+    def is_same_topic(self, topic: str) -> bool | None:
+        """Whether the topic has the id that the last commit naming it has; None if that is unknown."""
+        return self.definition.is_same_topic(topic, self.topic_ids.get(topic, ""))
+
+    def topics_of_commits(self, sources: Collection[str]) -> Iterator[str]:
+        """The internal topics that are named by the commits of the tasks that read these topics."""
+        found = [self.positions[part] for part in self.positions if part[0] in sources]
+        return iter(sorted(_named(self.app, found)))
+
+
+def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None) -> Inventory:
+    """Fetch the app's inventory from the cluster.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    commits = read_commits(cluster, app)
+    positions = commits.positions
+    counts = {name: len(topic.partitions) for name, topic in cluster.metadata().topics.items()}
+    named = _named(app, positions.values())
+    similar = {
+        name for name in counts if kind_of(app, name) and not name.endswith(DEFINITION_SUFFIX)
+    } - named
+    found = named | similar
+    used = found if topology is None else {topic.name for topic in topology.internal_topics}
+    owners = _other_owners(cluster, app, similar | (named - used))
+    owners |= _hidden_owners(cluster, app, similar if topology is None else similar - used, counts)
+    own, unused = used - owners.keys(), found - used - owners.keys()
+    watched = set() if topology is None else own | set(topology.source_topics())
+    described = describe_topics(cluster, watched & counts.keys())
+    return Inventory(
+        app,
+        positions,
+        counts,
+        tuple(sorted({*own, definition_topic(app)} & counts.keys())),
+        tuple(sorted(unused & counts.keys())),
+        commits.foreign,
+        {} if topology is None else {name: owners[name] for name in used & owners.keys()},
+        {name: one.topic_id for name, one in described.items()},
+        frozenset(commits.fresh),
+        () if topology is None or reset_topic(app) in counts else read_definitions(cluster, app),
+        frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
+    )
+
+
+def kind_of(app: str, topic: str) -> str | None:
+    """ "changelog" or "repartition" if a topic's name is like those that the app makes."""
+    if not topic.startswith(f"{app}-"):
+        return None
+    return next((kind for kind in _KINDS if topic.endswith(f"-{kind}")), None)
+
+
+def members_of(cluster: Cluster, app: str) -> tuple[GroupMember, ...]:
+    """The app's workers, as members of its group."""
+    try:
+        return describe_group(cluster, app).members
+    except ClientError as error:
+        if error.code != "GROUP_NOT_FOUND":
+            raise
+        return ()
+
+
+def _named(app: str, positions: Collection[TaskPosition]) -> set[str]:
+    """The internal topics named in commits."""
+    changelogs = {changelog_topic(app, name) for one in positions for name in one.stores}
+    return changelogs | {topic for one in positions for topic in one.sent}
+
+
+def _other_owners(cluster: Cluster, app: str, topics: Collection[str]) -> dict[str, str]:
+    """The given topics that another app uses, with its name: shop and shop-eu may collide."""
+    if not topics:
+        return {}
+    found: dict[str, str] = {}
+    for group in list_groups(cluster):
+        name = group.group_id
+        if name != app and any(topic.startswith(f"{name}-") for topic in topics):
+            named = _named(name, committed_positions(cluster, name).values())
+            found |= dict.fromkeys(named.intersection(topics), name)
+    return found
+
+
+def _hidden_owners(
+    cluster: Cluster, app: str, topics: Collection[str], listed: Collection[str]
+) -> dict[str, str]:
+    """Like `_other_owners`, for apps whose groups the ACLs hide: their definition logs show them."""
+    found: dict[str, str] = {}
+    for name in (one.removesuffix(DEFINITION_SUFFIX) for one in listed):
+        if not name.startswith(f"{app}-") or definition_topic(name) not in listed:
+            continue
+        if theirs := [topic for topic in topics if kind_of(name, topic)]:
+            try:
+                committed_positions(cluster, name)
+            except ClientError as error:
+                if error.code != NOT_ALLOWED:
+                    raise
+                found |= dict.fromkeys(theirs, name)
+    return found

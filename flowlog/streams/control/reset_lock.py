@@ -1,0 +1,130 @@
+"""Lets one reset of an app run at a time.
+
+The lock is the topic `APP.flowlog-reset`. As in the version log, only the first entry with each number
+counts. The holder appends the next entry between its steps. If none comes for `LEASE_S`, another reset
+takes over, and the earlier one stops before its next step. No two machines' clocks are compared.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+from uuid import uuid4
+
+import msgspec
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
+from flowlog.errors import FlowlogError
+from flowlog.streams.errors import StateError
+from flowlog.streams.topology.names import reset_topic
+
+from .control_log import append_to_log, read_log
+from .topics import RECHECK_AFTER_S
+
+log: Final = logging.getLogger("flowlog.streams.reset")
+
+LEASE_S: Final = 20.0
+RENEW_S: Final = 2.0
+POLL_S: Final = 0.5
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """A record of the reset topic.
+
+    topics, rewritten: those of the `ResetPlan`; a later attempt cannot get them from deleted commits.
+    holder: the id of the running reset; "" once it has failed.
+    """
+
+    topics: tuple[str, ...] = ()
+    rewritten: tuple[str, ...] = ()
+    number: int = 0
+    holder: str = ""
+
+
+def read_attempts(cluster: Cluster, app: str) -> list[Attempt]:
+    """The records of the reset topic; none if no reset is under way."""
+    topic = reset_topic(app)
+    try:
+        records = read_log(cluster, topic) if topic in cluster.topic_names() else []
+    except ClientError:
+        if topic in cluster.topic_names():
+            raise
+        return []  # The reset has just finished.
+    return [msgspec.json.decode(record.value or b"", type=Attempt) for record in records]
+
+
+class ResetLock:
+    """One reset's hold on an app. Its methods raise StateError, RESET_RUNS, if another one has it."""
+
+    def __init__(
+        self, cluster: Cluster, app: str, *, topics: Sequence[str], rewritten: Sequence[str]
+    ) -> None:
+        self._cluster = cluster
+        self._app = app
+        self._own = Attempt(tuple(topics), tuple(rewritten), holder=uuid4().hex)
+        self._last = Attempt()
+        self._renewed_s = 0.0
+
+    def wait_until_free(self) -> None:
+        """Find out whether the last holder is alive. It writes nothing."""
+        self._last = self._read()
+        if not self._last.holder:
+            return
+        log.warning(
+            "another reset of %s has begun: waiting up to %.0f s to see whether it still runs",
+            self._app,
+            LEASE_S,
+        )
+        deadline_s = time.monotonic() + LEASE_S
+        while time.monotonic() < deadline_s:
+            time.sleep(POLL_S)  # Clients are not notified when a topic is deleted.
+            if self._read() != self._last:
+                raise self._other_reset()
+
+    def take(self) -> None:
+        """Take or renew it, unless an entry of another reset has come since the last look."""
+        self._append(self._own.holder)
+
+    def keep(self) -> None:
+        """Call it before each step."""
+        if time.monotonic() - self._renewed_s >= RENEW_S:
+            self.take()
+
+    def release(self) -> None:
+        """After a failure, let the next attempt begin at once. Workers stay locked out."""
+        with suppress(FlowlogError):  # Then the lease runs out.
+            self._append("")
+
+    def _append(self, holder: str) -> None:
+        started_s = time.monotonic()
+        if self._read() != self._last:  # Also, the append would create a finished reset's topic.
+            raise self._other_reset()
+        entry = msgspec.structs.replace(self._own, number=self._last.number + 1, holder=holder)
+        append_to_log(self._cluster, reset_topic(self._app), msgspec.json.encode(entry))
+        if self._read(is_written=True) != entry:
+            raise self._other_reset()
+        self._last, self._renewed_s = entry, started_s
+
+    def _read(self, *, is_written: bool = False) -> Attempt:
+        """The last entry that counts."""
+        attempts = read_attempts(self._cluster, self._app)
+        if not attempts and (is_written or self._last.number):
+            time.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
+            attempts = read_attempts(self._cluster, self._app)
+        last = Attempt()
+        for attempt in attempts:
+            if attempt.number == last.number + 1:
+                last = attempt
+        return last
+
+    def _other_reset(self) -> StateError:
+        return StateError(
+            f"another reset of {self._app} is running, or has just ended",
+            code="RESET_RUNS",
+            hint="wait for it; run this one again only if the app still needs it",
+            try_command=f"flowlog app describe {self._app}",
+        )

@@ -1,0 +1,1 @@
+"""Runs the calls of async and threaded steps."""

@@ -1,0 +1,350 @@
+"""Runs the calls of a worker's `async def` steps on an event loop, in a thread of its own.
+
+The loop also holds the app's resources, and waits for the plain functions that run in threads.
+
+Each step has `concurrency` places, shared by the worker's tasks in turn. A call starts as soon as a
+place is free and the calls before it in its lane have ended. The task thread hands calls in and reads
+`Call.is_done`; it never waits here, except before it gives up tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from flowlog.streams.errors import TableMovingError
+from flowlog.streams.queries.in_step import STEP_THREAD
+
+from .call_rate import RateLimit
+from .open_resources import OpenResources
+from .step_threads import StepThreads
+
+if TYPE_CHECKING:
+    from flowlog.streams.ports import Clock
+    from flowlog.streams.topology.nodes import MapNode
+    from flowlog.streams.topology.topology import TaskId, Topology
+
+AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
+
+STOP_WAIT_S: Final = 5.0
+"""How long cancelled calls may take to end when the pool closes; resources get as long again."""
+_OPEN_CHECK_S: Final = 0.05
+
+
+@dataclass(eq=False, slots=True)
+class Caller:
+    """One step in one task."""
+
+    step: MapNode
+    task: TaskId
+    function: AsyncFunction
+    has_rate: bool = False
+    started_count: int = 0
+    """Written by the pool's thread."""
+
+
+@dataclass(eq=False, slots=True)
+class Call:
+    """One call of a step. Calls in the same `lane` run one after the other; None is no lane."""
+
+    caller: Caller
+    lane: Hashable | None
+    arguments: tuple[Any, ...]
+    members: Sequence[Call] = ()
+    """For a batch, the calls that stand for its records. They get its results, and end with it."""
+    batch: Call | None = None
+    """For a member, the call that runs."""
+    result: Any = None
+    """What the function returned or raised."""
+    started_s: float | None = None
+    duration_s: float = 0.0
+    is_done: bool = False
+    is_cancelled: bool = False
+
+    def end(self) -> None:
+        """Let the task thread see the result."""
+        members, self.members = self.members, ()
+        is_shared = self.result is None or isinstance(self.result, BaseException)
+        for at, member in enumerate(members):
+            member.result = self.result if is_shared else self.result[at]
+            member.duration_s, member.is_done = self.duration_s, True
+        self.is_done = True
+
+
+@dataclass(slots=True)
+class _Places:
+    """The calls of one step. Only the pool's thread changes them."""
+
+    free_count: int
+    ready: dict[Caller, list[tuple[int, Call]]] = field(default_factory=dict)
+    """For each task, a heap of the calls that only wait for a place, oldest first."""
+    lanes: dict[Hashable, deque[tuple[int, Call]]] = field(default_factory=dict)
+    """The lanes in use, with the calls that wait behind the first."""
+
+    def add(self, number: int, call: Call) -> None:
+        if call.lane in self.lanes:
+            self.lanes[call.lane].append((number, call))
+            return
+        if call.lane is not None:
+            self.lanes[call.lane] = deque()
+        heappush(self.ready.setdefault(call.caller, []), (number, call))
+
+    def take(self) -> Call:
+        """The oldest ready call of the task whose turn it is."""
+        caller = next(iter(self.ready))
+        calls = self.ready.pop(caller)
+        _, call = heappop(calls)
+        if calls:
+            self.ready[caller] = calls
+        return call
+
+    def leave_lane(self, call: Call) -> None:
+        if call.lane is None:
+            return
+        if behind := self.lanes[call.lane]:
+            entry = behind.popleft()
+            heappush(self.ready.setdefault(entry[1].caller, []), entry)
+        else:
+            del self.lanes[call.lane]
+
+
+class CallPool:
+    """Its thread starts with the first call or resource."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.changed_s = clock.monotonic_s()
+        """When a call was last handed in, or ended."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
+        self._exit: BaseException | None = None
+        """Why a resource failed, or what `sys.exit` raised in an asyncio task that a step started."""
+        self._numbers = count()
+        self._places: dict[MapNode, _Places] = {}
+        self._workers: set[asyncio.Task[None]] = set()
+        self._running: dict[Call, asyncio.Task[Any]] = {}
+        """In the order in which they started."""
+        self.resources = OpenResources()
+        self.is_test = False
+        """Whether records come one at a time from a test, so that a batch must not wait for more."""
+        self.share_of: Callable[[MapNode], float] = lambda step: 1.0
+        """The part of a step's `rate=` that this worker may use."""
+        self._rates: dict[MapNode, RateLimit] = {}
+        self._threads: dict[MapNode, StepThreads] = {}
+        self._holder: asyncio.Task[Any] | None = None
+        """The asyncio task that keeps the resources open, until `_is_closing` is set."""
+        self._is_closing = asyncio.Event()
+
+    def now_s(self) -> float:
+        """The monotonic clock."""
+        return self._clock.monotonic_s()
+
+    # The task thread
+
+    def open(self, topology: Topology, stop: threading.Event) -> None:
+        """Open the app's resources. If `stop` is set meanwhile, no task may be made afterwards.
+
+        Raises:
+            ResourceError: one cannot be opened. `close` closes the others.
+        """
+        self.is_test = topology.time_rules.is_test
+        self.resources = OpenResources(topology.resources)
+        if not topology.resources:
+            return
+        opened = threading.Event()
+        asyncio.run_coroutine_threadsafe(self._hold_resources(opened), self._started_loop())
+        while not opened.wait(_OPEN_CHECK_S) and not stop.is_set():
+            pass
+        CallPool.check(self)
+
+    def start(self, calls: Sequence[Call]) -> None:
+        """Hand in calls, in the order of their records."""
+        if calls:
+            self.changed_s = self._clock.monotonic_s()
+            self._started_loop().call_soon_threadsafe(self._add, calls)
+
+    def cancel(self, calls: Sequence[Call]) -> None:
+        """Give up calls. One that is running keeps its lane until it has ended.
+
+        A batch is given up with the last of its members.
+        """
+        for call in calls:
+            call.is_cancelled = True
+        batches = {call.batch for call in calls if call.batch is not None}
+        if unwanted := [one for one in batches if all(m.is_cancelled for m in one.members)]:
+            self.cancel(unwanted)
+        if calls and self._loop is not None:
+            self._loop.call_soon_threadsafe(self._cancel_running, calls)
+
+    def check(self) -> None:
+        """Called before the task thread looks at calls. Raises what would have ended the loop."""
+        if self._exit is not None:
+            error, self._exit = self._exit, None
+            raise error
+
+    def has_free_place(self, step: MapNode) -> bool:
+        """Whether a call in a free lane would start at once."""
+        places = self._places.get(step)
+        return places is None or places.free_count > 0
+
+    def oldest(self) -> Call | None:
+        """The call that has been running longest. Any thread may ask."""
+        return next((call for call in list(self._running) if call.started_s is not None), None)
+
+    def places_in_use(self) -> list[tuple[MapNode, int]]:
+        """How many calls of each step run, or wait for its `rate=`. Any thread may ask."""
+        return [
+            (step, step.concurrency - one.free_count) for step, one in self._places.copy().items()
+        ]
+
+    def close(self) -> None:
+        """Cancel all calls, give them `STOP_WAIT_S` to end, close the resources, and stop the thread."""
+        if self._loop is None or self._thread is None:
+            return
+        asyncio.run_coroutine_threadsafe(self._stop(), self._loop)
+        self._thread.join(STOP_WAIT_S * (1 if self._holder is None else 3) + 1)
+        if not self._thread.is_alive():  # Else a call blocks the thread, which is a daemon.
+            self._loop.close()
+        self._loop = self._thread = None
+
+    def _started_loop(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            self._loop = asyncio.new_event_loop()
+            self._thread = threading.Thread(
+                target=self._serve, args=(self._loop,), name=STEP_THREAD, daemon=True
+            )
+            self._thread.start()
+        return self._loop
+
+    # The pool's thread
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        while True:
+            try:
+                return loop.run_forever()
+            except (SystemExit, KeyboardInterrupt) as error:  # asyncio lets these end its loop.
+                self._exit = error
+
+    async def sleep(self, duration_s: float) -> None:
+        """Pause for a backoff or a rate limit."""
+        await asyncio.sleep(duration_s)
+
+    async def wait_for_rate(self, step: MapNode) -> None:
+        """Return when the step's `rate=` allows another attempt."""
+        if (rate_per_s := step.options.rate_per_s) is None:
+            return
+        if step not in self._rates:
+            self._rates[step] = RateLimit(
+                lambda: rate_per_s * self.share_of(step), self.now_s, self.sleep
+            )
+        await self._rates[step].wait()
+
+    def threads_of(self, step: MapNode) -> StepThreads:
+        """The threads of a plain function."""
+        if step not in self._threads:
+            self._threads[step] = StepThreads(STEP_THREAD, step.concurrency)
+        return self._threads[step]
+
+    async def _hold_resources(self, opened: threading.Event) -> None:
+        self._holder = asyncio.current_task()
+        try:
+            await self.resources.open()
+            opened.set()
+            await self._is_closing.wait()
+        except BaseException as error:  # A task group in a resource cancels this when it fails.
+            self._exit = await self.resources.close() or as_result(error)
+            opened.set()
+        else:
+            await self.resources.close()
+
+    def _add(self, calls: Sequence[Call]) -> None:
+        for call in calls:
+            caller = call.caller
+            if (places := self._places.get(caller.step)) is None:
+                places = self._places[caller.step] = _Places(caller.step.concurrency)
+            places.add(next(self._numbers), call)
+            if places.free_count and places.ready:
+                self._fill_place(places)
+
+    def _fill_place(self, places: _Places) -> None:
+        places.free_count -= 1
+        worker = asyncio.get_running_loop().create_task(self._work(places, places.take()))
+        self._workers.add(worker)
+        worker.add_done_callback(self._workers.discard)
+
+    async def _work(self, places: _Places, call: Call) -> None:
+        """Hold one place while calls are ready. An asyncio task for each call would be slower."""
+        worker = asyncio.current_task()
+        assert worker is not None
+        while True:
+            if not call.is_cancelled:
+                call.caller.started_count += len(call.members) or 1
+                self._running[call] = worker
+                try:
+                    if call.caller.has_rate:
+                        await self.wait_for_rate(call.caller.step)
+                    call.started_s = self._clock.monotonic_s()
+                    for member in call.members:
+                        member.started_s = call.started_s
+                    call.result = await call.caller.function(*call.arguments)
+                except BaseException as error:  # The stage applies `on_error=` to it, or raises it.
+                    call.result = as_result(error)
+                del self._running[call]
+                self.changed_s = self._clock.monotonic_s()
+                if call.started_s is not None:
+                    call.duration_s = self.changed_s - call.started_s
+            places.leave_lane(call)
+            self._note_end(call)
+            if not places.ready or worker.cancelling():  # The next call must not be cancelled too.
+                break
+            call = places.take()
+        places.free_count += 1
+        if places.ready:
+            self._fill_place(places)
+
+    def _note_end(self, call: Call) -> None:
+        call.end()
+
+    def _cancel_running(self, calls: Sequence[Call]) -> None:
+        for call in calls:
+            if call in self._running:
+                self._running[call].cancel()
+
+    async def _stop(self) -> None:
+        """Also ends the asyncio tasks that steps have started."""
+        for places in self._places.values():
+            places.ready.clear()
+            for behind in places.lanes.values():
+                behind.clear()
+        if self._holder is not None:  # Resources may need their own asyncio tasks to close.
+            await _cancel_all(set(self._workers))
+            self._is_closing.set()
+            await asyncio.wait([self._holder], timeout=STOP_WAIT_S)
+        await _cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
+        for threads in self._threads.values():
+            threads.close()
+        asyncio.get_running_loop().stop()
+
+
+async def _cancel_all(tasks: set[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        if not task.cancelling():  # A second request would interrupt its cleanup.
+            task.cancel()
+    if tasks:
+        await asyncio.wait(tasks, timeout=STOP_WAIT_S)
+
+
+def as_result(error: BaseException) -> BaseException:
+    """Make a cancellation an ordinary failure, and unwrap a task group's `TableMovingError`."""
+    if isinstance(error, asyncio.CancelledError):
+        return concurrent.futures.CancelledError(*error.args).with_traceback(error.__traceback__)
+    while isinstance(error, ExceptionGroup) and (moving := error.subgroup(TableMovingError)):
+        error = moving.exceptions[0]
+    return error

@@ -1,0 +1,1 @@
+"""Makes a worker's report and metrics."""

@@ -1,0 +1,121 @@
+"""A topology as the steps, topics and edges that users know. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flowlog.streams.activity.report import (
+    Edge,
+    Graph,
+    GraphStep,
+    GraphTable,
+    GraphTopic,
+    TopicRole,
+)
+from flowlog.streams.on_error import Dlq
+from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.topology.nodes import (
+    JoinInputNode,
+    MapNode,
+    Node,
+    SinkNode,
+    SourceNode,
+    TableSourceNode,
+)
+from flowlog.streams.topology.rekeying import leads_to_state
+from flowlog.streams.topology.replay import routes
+from flowlog.streams.topology.sends import sent_topics
+from flowlog.streams.topology.topology import SubTopology, Topology
+
+
+def graph_of(topology: Topology) -> Graph:
+    """The steps come in the order in which records reach them."""
+    steps: dict[str, GraphStep] = {}
+    edges: dict[Edge, None] = {}
+    for sub in topology.sub_topologies:
+        for node in _in_order(sub):
+            if isinstance(node, SinkNode | JoinInputNode):
+                continue
+            edges.update(dict.fromkeys(_edges(topology.app, sub, node)))
+            if not (isinstance(node, SourceNode) or node.is_by):
+                places = node.concurrency if isinstance(node, MapNode) and node.buffers else 0
+                step = GraphStep(_id_of(node), node.name, node.kind, sub.number, places)
+                steps.setdefault(node.name, step)
+    tables = (
+        GraphTable(
+            node.name,
+            "key-value" if node.window is None else "window",
+            topology.changelog_of(node),
+            node.state_key_serde.name,
+            node.result_serde.name,
+            sub.number,
+        )
+        for sub, node in topology.tables()
+    )
+    topics = _topics(topology, list(edges))
+    return Graph(tuple(steps.values()), tuple(topics), tuple(tables), tuple(edges))
+
+
+def _in_order(sub: SubTopology) -> list[Node]:
+    own = {node for node, _ in routes(sub, (source.node for source in sub.sources))}
+    found: list[Node] = [source.node for source in sub.sources]
+    for node in found:
+        found += [child for child in node.children if child in own and child not in found]
+    return found
+
+
+def _id_of(node: Node) -> str:
+    if isinstance(node, JoinInputNode):
+        return _id_of(node.children[0])
+    return (
+        _topic(node.topic.name) if isinstance(node, SourceNode | SinkNode) else f"step:{node.name}"
+    )
+
+
+def _topic(name: str) -> str:
+    return f"topic:{name}"
+
+
+def _edges(app: str, sub: SubTopology, node: Node) -> Iterator[Edge]:
+    """What a step reads beside its records, and where its records go."""
+    own = _id_of(node)
+    if isinstance(node, TableSourceNode):
+        yield Edge(_topic(node.topic.name), own)
+    yield from (Edge(_id_of(table), own, is_lookup=True) for table in node.tables_read)
+    if isinstance(node, MapNode) and node.global_table is not None:
+        yield Edge(_topic(node.global_table.topic.name), own, is_lookup=True)
+    targets = () if node.is_by else _targets(sub, node)
+    yield from (Edge(own, target) for target in targets)
+    topics = [name for function in node.senders for name in sent_topics(function) if name]
+    if node.late_topic is not None:
+        topics.append(node.late_topic.name)
+    if isinstance(node.on_error, Dlq):
+        topics.append(node.on_error.topic or dlq_topic(app))
+    yield from (Edge(own, _topic(name)) for name in topics)
+
+
+def _targets(sub: SubTopology, node: Node) -> Iterator[str]:
+    """A `by=` has no box of its own: the records go straight to its repartition topic."""
+    topics = [written.topic.name for written in sub.writes if written.node is node]
+    for child in node.children:
+        if not (topics and leads_to_state(child)):
+            yield from _targets(sub, child) if child.is_by else (_id_of(child),)
+    yield from map(_topic, topics)
+
+
+def _topics(topology: Topology, edges: list[Edge]) -> Iterator[GraphTopic]:
+    read, written = {edge.source for edge in edges}, {edge.target for edge in edges}
+    repartitions = {one.topic.name for sub in topology.sub_topologies for one in sub.writes}
+    ends = (end for edge in edges for end in (edge.source, edge.target))
+    names = [end.removeprefix("topic:") for end in ends if end.startswith("topic:")]
+    for name in dict.fromkeys([*names, *sorted(topology.dead_letter_topics)]):
+        role: TopicRole
+        if name in repartitions:
+            role = "repartition"
+        elif name in topology.dead_letter_topics:
+            role = "dead_letters"
+        elif _topic(name) in read:
+            role = "through" if _topic(name) in written else "input"
+        else:
+            role = "output"
+        yield GraphTopic(_topic(name), name, role)

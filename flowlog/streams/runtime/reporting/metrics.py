@@ -1,0 +1,135 @@
+"""A worker's report as Prometheus metrics, made at each scrape."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, get_args
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import REGISTRY, Collector, CollectorRegistry
+
+from flowlog.streams.activity.connector_status import State
+from flowlog.streams.activity.report import TaskState, WorkerReport
+from flowlog.streams.progress.waits import Reason
+
+OUTCOMES: Final = ("processed", "late", "set_aside", "dropped", "skipped", "dead_letters")
+WAIT_REASONS: Final = ("calls", "restore", *(reason.value for reason in Reason))
+
+Values = Mapping[tuple[str, ...], float]
+"""By the values of the labels after `app`."""
+
+
+def worker_registry(report: Callable[[], WorkerReport]) -> CollectorRegistry:
+    """The worker's metrics, and those of the default registry, where an app puts its own."""
+    registry = CollectorRegistry()
+    registry.register(_WorkerCollector(report))
+    registry.register(REGISTRY)
+    return registry
+
+
+class _WorkerCollector(Collector):
+    """Every series is there from the start, at zero: `increase()` misses a series' first value."""
+
+    def __init__(self, report: Callable[[], WorkerReport]) -> None:
+        self._report = report
+
+    def collect(self) -> Iterator[Metric]:
+        report = self._report()
+        for kind, rows in (CounterMetricFamily, _counters), (GaugeMetricFamily, _gauges):
+            for name, text, labels, values in rows(report):
+                family = kind(f"flowlog_stream_{name}", text, labels=("app", *labels))
+                for named, value in values.items():
+                    family.add_metric((report.app, *named), value)
+                yield family
+
+
+def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], Values]]:
+    steps = report.steps
+    yield (
+        "records",
+        "Committed records that a step got (processed), and those of them that it left out.",
+        ("step", "outcome"),
+        {(one.name, kind): one.outcomes.get(kind, 0) for one in steps for kind in OUTCOMES},
+    )
+    yield (
+        "records_read",
+        "Committed records read from a topic.",
+        ("topic",),
+        {(topic,): count for topic, count in report.topics.items()},
+    )
+    yield (
+        "step_busy_seconds",
+        "Time in a step, or with one of its async calls running. Its rate is the step's share.",
+        ("step",),
+        {(one.name,): one.busy_s for one in steps},
+    )
+    in_pool = {one.name for one in report.graph.steps if one.concurrency}
+    yield (
+        "step_call_seconds",
+        "Time of all async calls of a step. Its rate is the number that run at once.",
+        ("step",),
+        {(one.name,): one.call_s for one in steps if one.name in in_pool},
+    )
+    yield (
+        "thread_seconds",
+        "Time of the task thread, by what it did. Polling includes waiting for input.",
+        ("activity",),
+        {(activity,): time_s for activity, time_s in report.thread_s.items()},
+    )
+    yield "commits", "Commits.", (), {(): report.commits}
+    yield "commit_seconds", "Time of all commits.", (), {(): report.commit_s}
+    yield "rollbacks", "Times that uncommitted work was done again.", (), {(): report.rollbacks}
+    yield "rebalances", "Times that the group gave or took partitions.", (), {(): report.rebalances}
+    yield "restored_records", "Changelog records of finished restores.", (), {(): report.restored}
+    yield (
+        "connector_records",
+        "Records that a source has committed or a sink has written (processed), and their bad rows.",
+        ("connector", "outcome"),
+        {
+            (one.name, outcome): count
+            for one in report.connectors
+            for outcome, count in (
+                ("processed", one.records),
+                ("skipped", one.skipped),
+                ("dead_letters", one.dead_letters),
+            )
+        },
+    )
+    yield (
+        "connector_retries",
+        "Times that a connector failed, and was opened again.",
+        ("connector",),
+        {(one.name,): one.retries for one in report.connectors},
+    )
+
+
+def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], Values]]:
+    states = Counter(task.state for task in report.tasks)
+    reasons = Counter(task.wait_reason for task in report.tasks)
+    remaining = sum(task.remaining for task in report.tasks)
+    yield "ready", "1 if the worker is ready.", (), {(): int(not report.unready_reason)}
+    yield "tasks", "Tasks by state.", ("state",), {(s,): states[s] for s in get_args(TaskState)}
+    yield (
+        "tasks_waiting",
+        "Tasks whose results are not current, by what they wait for.",
+        ("reason",),
+        {(reason,): reasons[reason] for reason in WAIT_REASONS},
+    )
+    yield (
+        "connector_state",
+        "1 for a connector's state on this worker. A sink's lag is that of its group.",
+        ("connector", "kind", "group", "state"),
+        {
+            (one.name, one.kind, one.group, state): int(one.state == state)
+            for one in report.connectors
+            for state in get_args(State)
+        },
+    )
+    yield "restore_remaining_records", "Changelog records to restore.", (), {(): remaining}
+    yield (
+        "standby_lag_records",
+        "Changelog records that the standbys lack. Absent while that is not known.",
+        (),
+        {} if report.standby_lag is None else {(): report.standby_lag},
+    )

@@ -1,0 +1,148 @@
+"""Makes a worker's report, in the thread that asks for it. The task thread never waits for that."""
+
+from __future__ import annotations
+
+import os
+import time
+import uuid
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict
+
+from flowlog.streams.activity.connector_status import ConnectorStatus
+from flowlog.streams.activity.report import Graph, StepReport, TaskReport, TaskState, WorkerReport
+from flowlog.streams.runtime.readiness import unready_reason
+from flowlog.streams.runtime.restoring.restorer import RestoreJob
+from flowlog.streams.runtime.results.counters import TaskCounts
+from flowlog.streams.runtime.session import Session
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.topology import TaskId, Topology
+
+from .graph import graph_of
+from .sampler import Sampler, Times
+
+
+class Reporter:
+    """For one worker, through all its sessions."""
+
+    def __init__(self) -> None:
+        self._run_id = uuid.uuid4().hex
+        self._started_s = time.monotonic()
+        self._times = Times()
+        self._sampler: Sampler | None = None
+        self._drawn: tuple[Topology, Graph] | None = None
+
+    def watch(self, session: Session) -> None:
+        """Sample the calling thread, which runs this session."""
+        self.close()
+        self._sampler = Sampler(self._times, session)
+
+    def close(self) -> None:
+        """Stop sampling."""
+        if self._sampler is not None:
+            self._sampler.close()
+
+    def report(self, session: Session, connectors: Iterable[ConnectorStatus] = ()) -> WorkerReport:
+        """Any thread may ask."""
+        reason = unready_reason(session)  # First, because it may wait for the cluster.
+        counters, standbys = session.tasks.counters, session.standbys
+        counts, graph = counters.snapshot(), self._graph(session.topology)
+        topics = Counter(dict.fromkeys(session.topology.source_topics(), 0))
+        for one in counts.values():
+            topics.update(one.topics)
+        return WorkerReport(
+            app=session.topology.app,
+            run_id=self._run_id,
+            member_id=session.links.input.member_id(),
+            pid=os.getpid(),
+            uptime_s=time.monotonic() - self._started_s,
+            unready_reason=reason or "",
+            graph=graph,
+            steps=_steps(graph, topics, counts.values(), self._times),
+            topics=dict(topics),
+            tasks=_tasks(session, counts),
+            thread_s=self._times.thread_s.copy(),
+            commits=counters.commits,
+            commit_s=counters.commit_s,
+            rollbacks=counters.rollbacks,
+            rebalances=counters.rebalances,
+            restored=counters.restored,
+            standbys=0 if standbys is None else len(standbys.offsets()),
+            standby_lag=0 if standbys is None else standbys.lag(),
+            errors=tuple(counters.last_errors()),
+            connectors=tuple(connectors),
+        )
+
+    def _graph(self, topology: Topology) -> Graph:
+        drawn = self._drawn
+        if drawn is None or drawn[0] is not topology:
+            drawn = self._drawn = topology, graph_of(topology)
+        return drawn[1]
+
+
+def _steps(
+    graph: Graph, topics: Mapping[str, int], counts: Iterable[TaskCounts], times: Times
+) -> tuple[StepReport, ...]:
+    """A step that is named like a topic shares its report, and decides what counts as processed."""
+    outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for task in counts:
+        for name, step in task.steps.items():
+            outcomes[name].update({outcome: n for outcome, n in asdict(step).items() if n})
+    steps, busy_s = [step.name for step in graph.steps], times.busy_s.copy()
+    reports = []
+    for name in dict.fromkeys([*topics, *steps, *outcomes, *busy_s]):
+        got = outcomes[name].pop("records", 0)
+        own = {"processed": got if name in steps else topics.get(name, got), **outcomes[name]}
+        seconds = (one.get(name, 0.0) for one in (busy_s, times.call_s, times.committed_s))
+        reports.append(StepReport(name, own, *seconds))
+    return tuple(reports)
+
+
+def _tasks(session: Session, counts: Mapping[TaskId, TaskCounts]) -> tuple[TaskReport, ...]:
+    found = {
+        job.task_id: _restoring(session.topology, job) for job in session.tasks.restoring_jobs()
+    }
+    for task in list(session.tasks.running.values()):
+        found[task.id] = _running(task, counts.get(task.id, TaskCounts()))
+    return tuple(found[task_id] for task_id in sorted(found))
+
+
+def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
+    [sub] = (one for one in topology.sub_topologies if one.number == job.task_id.sub_topology)
+    return TaskReport(
+        str(job.task_id),
+        "restoring",
+        tuple(sub.topics),
+        job.task_id.partition,
+        waits_for="its tables to be restored",
+        wait_reason="restore",
+        stream_time_ms=job.stream_time_ms,
+        restored=job.restored_count,
+        remaining=job.remaining_count,
+    )
+
+
+def _running(task: Task, counts: TaskCounts) -> TaskReport:
+    state: TaskState = "backfilling" if task.backfills.pending else "running"
+    reason, text = _wait_of(task)
+    return TaskReport(
+        str(task.id),
+        state if task.is_loaded else "loading",
+        task.topics,
+        task.partition,
+        counts.total("records"),
+        waits_for=text,
+        wait_reason=reason,
+        stream_time_ms=task.stream_time_ms,
+    )
+
+
+def _wait_of(task: Task) -> tuple[str, str]:
+    """The reason, and its text."""
+    if steps := [stage.node.name for stage in task.calls.stages if stage.is_waiting]:
+        return "calls", f"the calls of {', '.join(steps)}"
+    try:
+        wait = task.progress.waits_for()
+    except (RuntimeError, LookupError, ValueError):  # The task thread changed what it was reading.
+        wait = None
+    return ("", "") if wait is None else (wait.reason.value, str(wait))

@@ -1,0 +1,252 @@
+"""What a task does with a record whose step raised: stop, skip, or the dead-letter topic.
+
+Dead letters carry the source record's key and value, its headers, and the headers of KIP-1034:
+`__streams.errors.exception`, `.message`, `.stacktrace`, `.topic`, `.partition`, `.offset`; and
+`.step`, `.timestamp` and `.input` (a `StepInput`), which are ours.
+
+A table's update, a closed window or a timer has no source record. Its dead letter has the key and
+the value that failed, and no topic, partition or offset.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+import traceback
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.base.logs import shortened
+from flowlog.registry.errors import RegistryError
+from flowlog.streams.activity.report import ErrorReport
+from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
+from flowlog.streams.errors import ProcessingError, StateError
+from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
+from flowlog.streams.operators.timers import source_message
+from flowlog.streams.records import Tombstone, Windowed
+from flowlog.streams.serdes.round_trip import NotStorableError
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.topology.nodes import Node, SourceNode
+from flowlog.streams.topology.segment import Given
+
+from .counters import Outcome, Tally
+from .outputs import Outputs, OutRow
+from .step_inputs import HAS_EFFECTS, StepInputs
+
+log: Final = logging.getLogger(__name__)
+EXCERPT_CHARACTERS: Final = 4_000
+REPORTED_CHARACTERS: Final = 500
+OWN_CODE: Final = str(Path(__file__).parents[2])
+
+
+class Failures:
+    """Applies each step's error policy and counts the failures."""
+
+    def __init__(
+        self, app: str, default: OnError, outputs: Outputs, tally: Tally, inputs: StepInputs
+    ) -> None:
+        self._tally = tally
+        self._app = app
+        self.default = default
+        self._outputs = outputs
+        self._inputs = inputs
+        self._replay: tuple[Node, Any, Dlq] | None = None
+
+    def expect_replay(self, step: Node, message: Any, topic: str) -> None:
+        """If this message fails in this step it becomes a letter again, whatever the step's policy."""
+        self._replay = step, message, Dlq(topic)
+
+    def end_replay(self) -> None:
+        """The task takes input again."""
+        self._replay = None
+
+    def handle(
+        self,
+        error: Exception,
+        step: Node | None,
+        message: Any,
+        row: Sequence[Any] | None = None,
+        serde: Serde[Any] | None = None,
+        given: Given | str = HAS_EFFECTS,
+    ) -> None:
+        """Skip the record or send it to the dead-letter topic.
+
+        `row` begins with key, value and timestamp; it stands in where there is no message. `serde`
+        is that of its value, if known. `given`: the step's record, or why it cannot be replayed.
+
+        Raises:
+            ProcessingError: the step's policy is to stop.
+            StateError: no record is to blame: the state cannot be read.
+            RegistryError: nor is one here.
+        """
+        message = source_message(message)
+        policy = self.policy_of(step)
+        if (replay := self._replay) and replay[0] is step and replay[1] is message:
+            policy = policy if isinstance(policy, Dlq) else replay[2]
+        goes_on = isinstance(error, NotStorableError) and policy != STOP
+        if isinstance(error, ProcessingError | StateError | RegistryError) and not goes_on:
+            raise error
+        text = self._describe(error, step, message, row[0] if row else None)
+        log.debug("%s", text, exc_info=error)
+        outcome: Outcome
+        if policy == SKIP or (message is None and row is None and isinstance(policy, Dlq)):
+            outcome = "skipped"
+            log.warning("skipped: %s", text)
+        elif isinstance(policy, Dlq):
+            outcome = "dead_letters"
+            log.warning("dead letter: %s", text)
+            kept = self._inputs.describe(step, message, given)
+            letter = dead_letter(
+                error, "" if step is None else step.name, message, row or (), serde, kept
+            )
+            self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
+        else:
+            raise ProcessingError(text, place=line_of_user(error)) from error
+        name = "?" if step is None else step.name
+        self._tally.steps[name][outcome] += 1
+        self._tally.errors[name].append(_report(error, name, outcome, message, row, serde))
+
+    def strictest(self, steps: Iterable[Node]) -> Node | None:
+        """The step whose policy is least willing to lose a record."""
+        return min(steps, key=lambda step: _leniency(self.policy_of(step)), default=None)
+
+    def policy_of(self, step: Node | None) -> OnError:
+        """What happens to a record that fails in a step."""
+        if step is None:
+            return self.default
+        if step.on_error is not None:
+            return step.on_error
+        if isinstance(step, SourceNode):  # decoding is part of the steps that read
+            policies = [child.on_error or self.default for child in step.children]
+            return min(policies, key=_leniency, default=self.default)
+        return self.default
+
+    def _describe(
+        self, error: Exception, step: Node | None, message: Any, key: bytes | None
+    ) -> str:
+        place = "?" if step is None else step.name
+        where = "" if message is None else f" at {_place_of(message)}"
+        if message is None and key is not None:
+            where = f" for key {_key_text(key, step)}"
+        reason = " ".join(_excerpt(f"{type(error).__name__}: {error}").split())
+        return f"{self._app}/{place}{where}: {reason}"
+
+
+def _key_text(key: bytes, step: Node | None) -> str:
+    serde = step.parents[0].key_serde if step is not None and step.parents else None
+    with suppress(Exception):  # A step in between may have set another key.
+        if serde is not None and isinstance(windowed := serde.decode(key), Windowed):
+            return f"{windowed.key!r} in the window from {windowed.start} ms"
+    return repr(key.decode(errors="replace"))
+
+
+def _leniency(policy: OnError) -> int:
+    """A record that no step can read is lost to all of them, so the strictest policy applies."""
+    return 2 if policy == SKIP else int(isinstance(policy, Dlq))
+
+
+def dead_letter(
+    error: Exception,
+    step: str,
+    message: Any,
+    row: Sequence[Any],
+    serde: Serde[Any] | None,
+    kept: StepInput,
+    *,
+    place: str = "",
+) -> OutRow:
+    """`place`: where a connector's row is, such as a file and line."""
+    fields = {
+        "exception": type(error).__qualname__,
+        "message": f"{place}: {error}" if place else str(error),
+        "stacktrace": "".join(traceback.format_exception(error)),
+        "step": step,
+    }
+    if message is None:
+        key, value, timestamp_ms, headers = row[0], _encoded(row[1], serde), row[2], []
+    else:
+        key, value, timestamp_ms = message.key(), message.value(), message.timestamp()[1]
+        headers = list(message.headers() or [])
+        fields["topic"] = message.topic()
+        fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
+    fields["timestamp"] = str(timestamp_ms)
+    headers += [(PREFIX + name, _excerpt(text).encode()) for name, text in fields.items()]
+    headers.append((INPUT_HEADER, msgspec.json.encode(kept)))
+    # With its event time, retention could delete it at once, or the topic refuse it.
+    return key, value, time.time_ns() // 1_000_000, headers, None
+
+
+def _report(
+    error: Exception,
+    step: str,
+    outcome: Outcome,
+    message: Any,
+    row: Sequence[Any] | None,
+    serde: Serde[Any] | None,
+) -> ErrorReport:
+    topic = partition = offset = key = value = None
+    if message is not None:
+        topic, partition, offset = message.topic(), message.partition(), message.offset()
+        key, value = message.key(), message.value()
+    elif row:
+        key, value = row[0], _encoded(row[1], serde)
+    return ErrorReport(
+        at_ms=time.time_ns() // 1_000_000,
+        step=step,
+        outcome=outcome,
+        error=shortened(_excerpt(f"{type(error).__name__}: {error}"), REPORTED_CHARACTERS),
+        place=_excerpt(line_of_user(error)),
+        topic=topic,
+        partition=partition,
+        offset=offset,
+        key=_beginning(key),
+        value=_beginning(value),
+    )
+
+
+def _beginning(data: bytes | None) -> str | None:
+    if data is None:
+        return None
+    text = data[:REPORTED_CHARACTERS].decode(errors="backslashreplace")
+    more = len(data) - REPORTED_CHARACTERS
+    return f"{text}...({more:,} more)" if more > 0 else text
+
+
+def _excerpt(text: str) -> str:
+    """An error may quote a huge value, or half a character."""
+    if len(text) > 2 * EXCERPT_CHARACTERS:
+        text = f"{text[:EXCERPT_CHARACTERS]} ... {text[-EXCERPT_CHARACTERS:]}"
+    return text.encode(errors="backslashreplace").decode()
+
+
+def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
+    """A value as its serde writes it. It may not be of that type: then as JSON, or its `repr`."""
+    if value is None or value is Tombstone:
+        return None
+    if isinstance(value, bytes):
+        return value
+    if serde is not None:
+        with suppress(Exception):
+            return serde.encode(value)
+    try:
+        if hasattr(value, "model_dump_json"):
+            value = value.model_dump_json()
+        return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        return ascii(value).encode()
+
+
+def line_of_user(error: Exception) -> str:
+    """The innermost line in the traceback that is not flowlog's; "" if there is none."""
+    lines = [(f.f_code.co_filename, line) for f, line in traceback.walk_tb(error.__traceback__)]
+    own = [(file, line) for file, line in lines if not file.startswith(("<flowlog", OWN_CODE))]
+    return f"{Path(own[-1][0]).name}:{own[-1][1]}" if own else ""
+
+
+def _place_of(message: Any) -> str:
+    return f"{message.topic()}-{message.partition()}@{message.offset()}"

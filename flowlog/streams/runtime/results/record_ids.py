@@ -1,0 +1,141 @@
+"""`ctx.id`: a hash of the app, the step, what caused the record, and its number among those of that cause.
+
+Users store these ids as idempotency keys: what is hashed must never change.
+"""
+
+from __future__ import annotations
+
+import dis
+import itertools
+import os
+from collections.abc import Callable, Hashable
+from hashlib import blake2b
+from types import FunctionType
+from typing import Any
+from uuid import UUID
+
+from flowlog.streams.context import Ctx, NumberedCtx, Send
+from flowlog.streams.dead_letters import LetterMessage
+from flowlog.streams.functions import Form, read_function
+from flowlog.streams.operators.command_records import is_event
+from flowlog.streams.operators.timers import TimerCause
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.nodes import FilterNode, FoldNode, KeyNode, MapNode, Node, SourceNode
+from flowlog.streams.windows.emit import When
+
+
+class RecordIds:
+    """The ids of one step in one task."""
+
+    def __init__(self, app: str, node: Node) -> None:
+        self._names = name_and_version(app)[0], node.name
+        origin = _origin(node)
+        self._has_closed_windows = (
+            isinstance(origin, FoldNode)
+            and origin.emit.when is When.CLOSE
+            and _origin(node, keeping_keys=True) is origin
+        )
+        self.is_numbered = not isinstance(origin, SourceNode) and any(
+            map(may_read_id, node.senders)
+        )
+        """Whether a cause may give the step several records, and the step may ask for their ids."""
+        self.has_repeatable_commands = False
+        """Whether the step has sent a command that it would send again after a reset."""
+        self.latest_number = 0
+        """Of the record that the step is working on."""
+        self._reads_topics = _reads_topics(node)
+        self._counts: dict[Hashable, int] = {}
+        self._update_count = 0
+        self._salt = os.urandom(16)
+
+    def context(self, key_serde: Serde[Any], send: Send) -> Ctx:
+        """A context that is bound to one record after the other."""
+        return (NumberedCtx if self.is_numbered else Ctx)(key_serde, send, self)
+
+    def next_number(self, message: Any) -> int:
+        """Count a record that has reached the step."""
+        if message is None:
+            self._update_count += 1
+            return self._update_count
+        cause: Hashable
+        if type(message) is TimerCause:
+            cause = message
+        elif type(message) is LetterMessage:
+            cause = message.letter.identity
+        else:
+            cause = message.topic(), message.offset()
+        number = self.latest_number = self._counts[cause] = self._counts.get(cause, -1) + 1
+        return number
+
+    def note_command(self, message: Any) -> None:
+        """The step has sent a command. A reset repeats no tick of a cron, and marks old events."""
+        is_tick = type(message) is TimerCause and not message.step
+        if not is_tick and (self._reads_topics or not is_event(message)):
+            self.has_repeatable_commands = True
+
+    def committed(self) -> None:
+        """All records of the causes so far have reached the step."""
+        self._counts.clear()
+
+    def id_of(self, message: Any, key: bytes | None, number: int) -> str:
+        """Any thread may ask."""
+        cause: tuple[object, ...]
+        if type(message) is TimerCause:
+            cause = "timer", message.step, message.name, message.state_key, message.due_ms, number
+        elif type(message) is LetterMessage and self.is_numbered:
+            letter = message.letter  # Its source record's numbers are taken by other results.
+            if letter.step == self._names[1] and letter.input and letter.input.id:
+                return letter.input.id
+            cause = "letter", letter.identity, number
+        elif message is not None:  # The timestamp tells a topic from an earlier one of its name.
+            place = message.topic(), message.partition(), message.offset(), message.timestamp()[1]
+            cause = "record", *place, number
+        elif self._has_closed_windows:
+            cause = "window", key
+        else:
+            cause = "update", self._salt, number
+        digest = blake2b(ascii((*self._names, *cause)).encode(), digest_size=16).digest()
+        return str(UUID(bytes=digest, version=4))
+
+
+def _origin(node: Node, *, keeping_keys: bool = False) -> Node | None:
+    """The nearest earlier step that does more than pass each record on at most once."""
+    while len(node.parents) == 1:
+        [node] = node.parents
+        is_map = isinstance(node, MapNode) and node.function.form is not Form.GENERATOR
+        passes_on = is_map or isinstance(node, FilterNode | KeyNode)
+        if not passes_on or (keeping_keys and node.changes_key):
+            return node
+    return None
+
+
+def _reads_topics(node: Node) -> bool:
+    """Whether it gets records of a plain topic. They may look like events, but no reset marks them."""
+    return any(
+        parent.owner is None if isinstance(parent, SourceNode) else _reads_topics(parent)
+        for parent in node.parents
+        if not isinstance(parent, FoldNode)
+    )
+
+
+def may_read_id(function: Callable[..., Any]) -> bool:
+    """False if the function's code only uses other attributes of its `fl.Ctx`."""
+    if not isinstance(function, FunctionType) or hasattr(function, "__wrapped__"):
+        return True
+    code = function.__code__
+    names = [one.name for one in read_function(function).parameters or () if one.type is Ctx]
+    if (
+        not names
+        or names[0] in code.co_cellvars
+        or not {"locals", "vars"}.isdisjoint(code.co_names)
+    ):
+        return True
+    steps = list(dis.get_instructions(code))
+    for step, following in itertools.pairwise(steps):
+        loaded = step.argval if isinstance(step.argval, tuple) else (step.argval,)
+        if "LOAD_FAST" in step.opname and names[0] in loaded:
+            is_attribute = following.opname in ("LOAD_ATTR", "LOAD_METHOD")
+            if names[0] in loaded[:-1] or not is_attribute or following.argval == "id":
+                return True
+    return False

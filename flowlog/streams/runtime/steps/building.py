@@ -1,0 +1,108 @@
+"""Builds the operators of a task: each node gets its `StepContext`, and makes its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from flowlog.streams.on_error import STOP
+from flowlog.streams.operators.late_warning import LateWarning
+from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.timers import source_message
+from flowlog.streams.runtime.results.drops import Drops
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.nodes import Node, OperatorNode, StepContext
+
+from .pulse import Pulse
+from .stages import Late, OperatorStage, delayed_ms
+
+if TYPE_CHECKING:
+    from .pipeline import Pipeline
+
+
+class OperatorStages:
+    """The stages of a task that have an operator. Each is built when it is first needed."""
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        app: str,
+        follow: Callable[[Node, Sequence[Any]], None],
+        *,
+        drops: Drops,
+        cache_entries: int,
+        pulse: Pulse,
+        wall_clock: Callable[[], int],
+        expects_records: Callable[[], bool],
+    ) -> None:
+        """`follow` runs the steps after a node over its results."""
+        self._pipeline = pipeline
+        self._follow = follow
+        self._drops = drops
+        self._delays_ms: dict[Node, int | None] = {
+            stage.node: stage.delay_ms for stage in pipeline.sub_topology.stages
+        }
+        self._built: dict[Node, OperatorStage] = {}
+        self._context = partial(
+            StepContext,
+            app=app,
+            partition=pipeline.id.partition,
+            cache_entries=cache_entries,
+            pulse=pulse,
+            wall_clock=wall_clock,
+            expects_records=expects_records,
+            partition_of=pipeline.writer.partition_of,
+            stores=pipeline.stores,
+            delays_ms=self._delays_ms,
+            operators=lambda node: self.of(node).operator,
+        )
+
+    def __iter__(self) -> Iterator[OperatorStage]:
+        """In the order of the sub-topology."""
+        return (self._built[node] for node in self._delays_ms if node in self._built)
+
+    def of(self, node: OperatorNode) -> OperatorStage:
+        """The stage of a step, or of one of its side stores."""
+        if node not in self._built:
+            self._built[node] = OperatorStage(
+                node,
+                self.context_of(node),
+                partial(self._follow, node),
+                delay_ms=self._delays_ms[node],
+                late=[self._late(node, serde) for serde in node.input_serdes],
+                counts=self._pipeline.tally.steps[node.name],
+                drops=self._drops,
+            )
+        return self._built[node]
+
+    def context_of(self, node: OperatorNode) -> StepContext:
+        """What the step needs from the task."""
+        pipeline = self._pipeline
+        return self._context(
+            now_ms=delayed_ms(pipeline.stream_time_ms, self._delays_ms[node]),
+            goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
+            on_failure=pipeline.writer.on_failure(node),
+            send=partial(pipeline.writer.send, node),
+            new_ctx=partial(pipeline.new_ctx, node),
+            resource=lambda parameter: pipeline.pool.resources.get(parameter),
+        )
+
+    def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
+        """Writes late rows to their topic; without one, warns that they are dropped."""
+        if node.late_topic is None:
+            return LateWarning(node.name, self._pipeline.id.partition)
+        writer = self._pipeline.writer
+        append, failures = writer.append_to(node.late_topic), writer.failures
+
+        def write(rows: Sequence[Row]) -> None:
+            for key, value, timestamp_ms, message, _ in rows:
+                try:
+                    if value is not None and serde is not None:
+                        append((key, serde.encode(value), timestamp_ms, None, message))
+                    elif source_message(message) is not None:
+                        append((key, message.value(), timestamp_ms, None, message))
+                except Exception as error:
+                    failures.handle(error, node, message, (key, value, timestamp_ms), serde)
+
+        return write

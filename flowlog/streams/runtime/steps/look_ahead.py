@@ -1,0 +1,276 @@
+"""Starts the calls of async steps for messages that are still in a task's input buffer.
+
+The task takes a message only when its calls have ended. So stores, outputs and time never get ahead of
+the first unfinished record, the task can commit at any moment, and the pool stays full meanwhile.
+
+This works for a step that gets its records from a topic through filters, `by=` and plain functions
+without `fl.Ctx`. Those are called here, once; the generated code gets their recorded results. Other
+async steps start their calls when they get the rows, and their task waits; see `TaskCalls`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from flowlog.streams.functions import Form
+from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.runtime.calls.call_pool import Call, CallPool
+from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.serde import rewriter_of
+from flowlog.streams.topology.deletes import sends_deletes
+from flowlog.streams.topology.nodes import FilterNode, KeyNode, MapNode, Node, SourceNode
+from flowlog.streams.topology.topology import Source
+
+from .async_stage import AsyncStage
+from .pulse import Pulse
+
+if TYPE_CHECKING:
+    from .traces import TaskTraces
+
+MESSAGES_MAX: Final = 10_000
+BYTES_MAX: Final = 16 << 20
+"""A task looks so far beyond its first unfinished message, by their count and their size."""
+QUEUED: Final = 256
+"""It looks further while fewer calls than this wait for a place, or than four for each place."""
+
+
+@dataclass(slots=True)
+class _Seen:
+    """A message, what the plain steps returned or raised for it, and its calls."""
+
+    message: Any
+    size_bytes: int
+    results: dict[Node, Any] = field(default_factory=dict)
+    errors: dict[Node, Exception] = field(default_factory=dict)
+    calls: dict[Node, Call] = field(default_factory=dict)
+
+
+class LookAhead:
+    """For one input of one task. It is false if no step of that input can be started ahead."""
+
+    def __init__(
+        self, source: Source, stages: Mapping[Node, AsyncStage], pool: CallPool, pulse: Pulse
+    ) -> None:
+        """`stages`: those of the task's steps that use the pool."""
+        self._source = source
+        self._pool = pool
+        self._pulse = pulse
+        self._next: dict[Node, list[Node]] = {}
+        """The ways from the source to the async steps."""
+        self._stages: dict[Node, AsyncStage] = {}
+        if isinstance(source.node, SourceNode) and not (
+            source.is_repartition and sends_deletes(source.node)
+        ):
+            self._find_ways(source.node, stages)
+        maps = (node for node in self._next if isinstance(node, MapNode))
+        self._functions = {node: pool.resources.bind(node.function) for node in maps}
+        self._traces: TaskTraces | None = None
+        self._seen: deque[_Seen] = deque()
+        """The first messages of the input buffer."""
+        self._size_bytes = self._ready_count = 0
+        self._handed_counts = dict.fromkeys(self._stages, 0)
+        self._current = _Seen(None, 0)
+        """The message in the generated code."""
+
+    def __bool__(self) -> bool:
+        return bool(self._stages)
+
+    @property
+    def seen_count(self) -> int:
+        """How many of the buffered messages it has looked at."""
+        return len(self._seen)
+
+    # Ahead of the task
+
+    def room(self) -> int:
+        """How many more messages it wants to see."""
+        wanted = 0
+        for node, stage in self._stages.items():
+            most = max(QUEUED, 4 * stage.node.concurrency, 2 * (stage.node.options.batch or 0))
+            queued = self._handed_counts[node] - stage.caller.started_count
+            if queued < most or self._pool.has_free_place(stage.node):
+                wanted = max(wanted, most)
+        return min(wanted, MESSAGES_MAX - len(self._seen)) if self._size_bytes < BYTES_MAX else 0
+
+    def see(self, messages: Sequence[Any]) -> None:
+        """Start the calls for the next messages, or for the first of them if that takes long."""
+        calls: dict[Node, list[Call]] = {node: [] for node in self._stages}
+        if self._pulse.is_due:
+            self._pulse.beat()
+        try:
+            for message in messages:
+                raw = message.value()
+                seen = _Seen(message, len(raw or b""))
+                self._seen.append(seen)
+                self._size_bytes += seen.size_bytes
+                if self._traces is None:
+                    self._read(seen, raw)
+                else:
+                    with self._traces.within(message):
+                        self._read(seen, raw)
+                for node, call in seen.calls.items():
+                    calls[node].append(call)
+                if self._pulse.is_due:
+                    self._pulse.beat()
+                    return
+                if self._size_bytes >= BYTES_MAX:
+                    return
+        finally:
+            for node, own in calls.items():
+                self._stages[node].start(own)
+
+    def maybe_flush(self, buffered_count: int) -> None:
+        """Start the batches that are not full, if they have waited long enough or cannot grow."""
+        may_grow = len(self._seen) < MESSAGES_MAX and self._size_bytes < BYTES_MAX
+        if may_grow and buffered_count > len(self._seen) and self.room():
+            return
+        for stage in self._stages.values():
+            if stage.batcher is not None:
+                stage.batcher.maybe_flush(may_grow=may_grow)
+
+    def _read(self, seen: _Seen, raw: bytes | None) -> None:
+        message, topic = seen.message, self._source.topic
+        key = message.key()
+        if raw is None or (key is None and self._source.is_repartition):  # a delete, or a mark
+            return
+        try:
+            value = topic.value_serde.decode(raw)
+            if value is None:  # a delete in Debezium's format
+                return
+            if key is not None and (plain_key := rewriter_of(topic.key_serde)):
+                key = plain_key(key)
+            time_ms = topic.timestamp_of(value) if topic.timestamp_of else message.timestamp()[1]
+        except Exception:  # The generated code meets the same error, and reports it.
+            return
+        self._pass_on(self._source.node, seen, key, value, time_ms)
+
+    def _pass_on(self, parent: Node, seen: _Seen, key: Any, value: Any, time_ms: int) -> None:
+        is_shared = len(self._next[parent] if parent is self._source.node else parent.children) > 1
+        for node in self._next[parent]:
+            try:
+                self._visit(node, seen, key, copy_value(value) if is_shared else value, time_ms)
+            except Exception as error:  # The generated code raises it, when it gets to the step.
+                seen.errors[node] = error
+
+    def _visit(self, node: Node, seen: _Seen, key: Any, value: Any, time_ms: int) -> None:
+        match node:
+            case _ if node in self._stages:
+                seen.calls[node] = self._stages[node].new_call(key, (value,), time_ms, seen.message)
+                self._handed_counts[node] += 1
+                return
+            case FilterNode():
+                seen.results[node] = is_kept = bool(node.function(value))
+                if not is_kept:
+                    return
+            case KeyNode() if node.key_of is not None and node.key_serde is not None:
+                seen.results[node] = key = node.key_of(value)
+                if key is None:
+                    return
+                key = node.key_serde.encode(key)
+            case MapNode():
+                seen.results[node] = value = self._functions[node](value)
+                if type(value) is Rec:
+                    if value.key is not UNSET and value.key is not None:
+                        if node.function.key_type is UNSET or node.key_serde is None:
+                            return  # The generated code refuses the key.
+                        key = node.key_serde.encode(value.key)
+                    key = None if value.key is None else key
+                    time_ms = time_ms if value.timestamp_ms is None else value.timestamp_ms
+                    value = value.value
+                if value is None or value is Tombstone:
+                    return
+        self._pass_on(node, seen, key, value, time_ms)
+
+    # The task
+
+    def ready_count(self, limit: int) -> int:
+        """How many of the next messages have no unfinished call, at most `limit`."""
+        seen, end = self._seen, min(limit, len(self._seen))
+        while self._ready_count < end:
+            if not all(call.is_done for call in seen[self._ready_count].calls.values()):
+                break
+            self._ready_count += 1
+        return min(limit, self._ready_count)
+
+    def replace(self, arguments: dict[str, Any], traces: TaskTraces | None) -> None:
+        """Change the arguments of the source's segment, so that it uses what was done ahead."""
+        if traces is not None:
+            self._traces = traces
+            self._functions = {step: traces.around(step, f) for step, f in self._functions.items()}
+        segment = self._source.segment
+        for name, node in segment.functions.items():
+            if node in self._next:
+                arguments[name] = partial(self._recall, node)
+        for name, (node, _) in segment.stages.items():
+            if node in self._stages:
+                arguments[name] = partial(self._gather, self._stages[node])
+
+    def run(self, segment: Callable[[Sequence[Any]], None], messages: Sequence[Any]) -> None:
+        """Run the source's segment over messages that are ready."""
+        for message in messages:
+            self._current = seen = self._seen.popleft()
+            assert seen.message is message, "the task takes its messages in the order of the buffer"
+            self._size_bytes -= seen.size_bytes
+            self._ready_count -= 1
+            segment((message,))
+
+    def _recall(self, node: Node, _value: Any) -> Any:
+        if node in self._current.errors:
+            raise self._current.errors[node]
+        return self._current.results[node]
+
+    def _gather(self, stage: AsyncStage, row: Any) -> None:
+        if stage.node in self._current.errors:
+            raise self._current.errors[stage.node]
+        stage.inputs[0].append(row)
+        stage.calls.append(self._current.calls[stage.node])
+
+    def drop_unstarted(self) -> None:
+        """Forget the messages after the last one whose call has started."""
+        dropped: list[Call] = []
+        while self._seen and all(c.started_s is None for c in self._seen[-1].calls.values()):
+            seen = self._seen.pop()
+            self._size_bytes -= seen.size_bytes
+            dropped += seen.calls.values()
+        self._ready_count = min(self._ready_count, len(self._seen))
+        self._pool.cancel(dropped)
+        for stage in self._stages.values():
+            if stage.batcher is not None:  # Another step may have started on their records.
+                stage.batcher.flush()
+
+    def clear(self) -> None:
+        """Forget all messages, and cancel their calls."""
+        self._pool.cancel([call for seen in self._seen for call in seen.calls.values()])
+        self._seen.clear()
+        self._size_bytes = self._ready_count = 0
+        self._handed_counts = {n: stage.caller.started_count for n, stage in self._stages.items()}
+
+    def _find_ways(self, parent: Node, stages: Mapping[Node, AsyncStage]) -> bool:
+        """Note the steps after this one that lead to an async step; return whether there are any."""
+        segment = self._source.segment
+        in_segment = {*segment.functions.values(), *(node for node, _ in segment.stages.values())}
+        for node in parent.children:
+            if node not in in_segment or not _is_plain(node):
+                continue
+            if node in stages:
+                self._stages[node] = stages[node]
+            elif not self._find_ways(node, stages):
+                continue
+            self._next.setdefault(parent, []).append(node)
+        return parent in self._next
+
+
+def _is_plain(node: Node) -> bool:
+    """Whether a step gets each message at most once, and needs nothing but its value."""
+    if len(node.parents) > 1 or node.takes_deletes:
+        return False
+    if not isinstance(node, MapNode):
+        return isinstance(node, FilterNode | KeyNode)
+    if node.table is not None or node.global_table is not None:
+        return False
+    form = node.function.form
+    return node.buffers or (form is not Form.GENERATOR and not node.function.takes_context)

@@ -1,0 +1,382 @@
+"""The steps of one task: its stages, and the generated code that carries rows between them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from msgspec import structs
+
+from flowlog.streams.context import Ctx
+from flowlog.streams.operators.cron_clock import CronClock
+from flowlog.streams.operators.frame_step import FrameStep
+from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.results.counters import Counters, Tally, TaskCounts
+from flowlog.streams.runtime.results.drops import Drops
+from flowlog.streams.runtime.results.record_ids import RecordIds
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
+from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.store import Store
+from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
+from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node, StoreNode
+from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+
+from .async_stage import AsyncStage
+from .building import OperatorStages
+from .frame_ways import FrameWay, reads_alone, writers_of
+from .pulse import Pulse
+from .stages import OperatorStage, TaskStage
+from .step_writer import StepWriter
+from .task_calls import TaskCalls
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+InputsRead = dict[str, tuple[str, int]]
+"""By topic: its id, and the next offset to read."""
+
+TimeArguments = Callable[[Segment, str], Mapping[str, Any]]
+"""Returns what a segment needs to keep time. The topic is the one it reads; "" after a stage."""
+
+
+class Pipeline:
+    """Runs messages through the steps of a sub-topology, into stores and outputs.
+
+    It does not decide which message comes next, or when to commit. Call `bind` before `run`.
+    """
+
+    def __init__(
+        self,
+        topology: Topology,
+        sub_topology: SubTopology,
+        partition: int,
+        *,
+        stores: Mapping[str, Store],
+        stream_time_ms: int,
+        partition_counts: Mapping[str, int],
+        runner: CallPool,
+        global_rows: GlobalRows,
+        wall_clock: Callable[[], int],
+        memory: StateMemory,
+        pulse: Pulse,
+        expects_records: Callable[[], bool],
+        counters: Counters,
+    ) -> None:
+        """`expects_records`: whether records in flight may still need a table's current rows."""
+        self.sub_topology = sub_topology
+        self.id = TaskId(sub_topology.number, partition)
+        self.stores = stores
+        self.stream_time_ms = stream_time_ms
+        """Records advance it. The task may too."""
+        self.tally = Tally()
+        """What it has counted since the last commit."""
+        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally, partition)
+        self.outputs = self.writer.outputs
+        self.pool = runner
+        self._ids = self.writer.inputs.ids
+        self._counters = counters
+        self._drops = Drops(self.tally)
+        self._memory = memory
+        self._pulse = pulse
+        self._wall_clock = wall_clock
+        self._topology = topology
+        self._global_rows = global_rows
+        self._written_changelogs: set[str] = set()
+        self._flushed: dict[str, Flushed] = {}
+        self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
+        """The segment downstream of each stage; bound once all stages exist."""
+        self._operators = OperatorStages(
+            self,
+            topology.app,
+            self._follow,
+            drops=self._drops,
+            cache_entries=memory.rows(USUAL_ROW_BYTES),
+            pulse=pulse,
+            wall_clock=wall_clock,
+            expects_records=expects_records,
+        )
+        self._stages: dict[Node, TaskStage] = {
+            stage.node: self._async_stage(stage.node, runner)
+            if isinstance(stage.node, MapNode)
+            else self._operators.of(stage.node)
+            for stage in sub_topology.stages
+        }
+        self.takes_frames = any(isinstance(node, FrameNode) for node in self._stages)
+        self._in_order: list[TaskStage] = list(self._stages.values())
+        async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
+        self.calls = TaskCalls(topology, sub_topology, async_stages, runner, pulse)
+        stages = zip(sub_topology.stages, self._in_order, strict=True)
+        self._after_turn = [stage for one, stage in stages if one.node not in self.calls.held]
+        self._flush_at: int | None = None
+        """The place in `_in_order` at which a flush waits for async calls."""
+        self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
+        self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
+
+    def bind(self, time_arguments: TimeArguments) -> None:
+        """Connect the generated code to the stages, the outputs and the task's time."""
+        for stage in self.sub_topology.stages:
+            self._followers[stage.node] = self._bind(stage.segment, stage.node, time_arguments)
+        for source in self.sub_topology.sources:
+            topic = source.topic.name
+            self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
+        for node in self._stages:
+            if isinstance(node, FrameNode) and self.writer.traces is None:
+                self._bind_frames(node, time_arguments)
+
+    def _bind_frames(self, node: FrameNode, time_arguments: TimeArguments) -> None:
+        step, [source, *others] = self._operators.of(node).operator, self.sub_topology.sources
+        assert isinstance(step, FrameStep), node.name
+        step.writers = writers_of(node, self.outputs)
+        if not others and reads_alone(source, node):
+            topic = source.topic.name
+            arguments = time_arguments(source.segment, topic)
+            aheads = [arguments[name] for name in source.segment.aheads]
+            usual, then = self._runs[topic], self._followers[node]
+            way = FrameWay(self, source, step, aheads, usual=usual, then=then)
+            self._runs[topic] = way.run
+
+    def bind_silent(
+        self,
+        segment: Segment,
+        origin: Node,
+        time_arguments: TimeArguments,
+        fail: Callable[..., None],
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment for records that its steps have had before: `ctx.send` writes nothing."""
+        silent: dict[str, Any] = {"fail": fail}
+        for parameter, (_, serde) in segment.contexts.items():
+            silent[parameter] = Ctx(serde, lambda *record: lambda: None)
+        return self._bind(segment, origin, time_arguments, replaced=silent)
+
+    def bind_replay(
+        self, segment: Segment, step: Node, time_arguments: TimeArguments, topic: str
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment for dead letters, which no look-ahead has seen."""
+        return self._bind(segment, step, time_arguments, topic, looks_ahead=False)
+
+    # Work
+
+    def run(self, topic: str, messages: Sequence[Any]) -> None:
+        """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
+        run = self._runs[topic]
+        self.tally.topics[topic] += len(messages)
+        if topic in self._one_by_one:
+            for message in messages:
+                run((message,))
+                self._process(self._in_order)
+        else:
+            run(messages)
+            self._process(self._after_turn)
+
+    def process_stages(self) -> None:
+        """Let each stage process its buffered rows, and see the stream time."""
+        self._process(self._in_order)
+
+    def _process(self, stages: Sequence[TaskStage]) -> None:
+        calls = self.calls if self.calls.stages else None
+        for stage in stages:
+            stage.process(self.stream_time_ms)
+            if calls is not None and calls.stops_at(stage):
+                return
+
+    @property
+    def is_flushing(self) -> bool:
+        """Whether a flush waits for async calls. Only another `flush` may go on with it."""
+        return self._flush_at is not None
+
+    def _follow(self, node: Node, rows: Sequence[Any]) -> None:
+        self._followers[node](rows)
+
+    @property
+    def has_wall_timers(self) -> bool:
+        """Whether a step can set wall-clock timers."""
+        return any(node.has_wall_timers for node in self._stages)
+
+    def fire_wall_timers(self, until_ms: int, limit: int) -> int:
+        """Call one step for at most `limit` timers that are due; return how many."""
+        for stage in self._operators:
+            if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
+                if not any(source.is_repartition for source in self.sub_topology.sources):
+                    self.stream_time_ms = max(self.stream_time_ms, stage.operator.fired_ms)
+                self.process_stages()
+                return count
+        return 0
+
+    def skip_ticks(self, last_ticks: Mapping[str, int]) -> None:
+        """See `Versions.last_ticks`."""
+        for stage in self._operators:
+            if isinstance(stage.operator, CronClock) and stage.node.name in last_ticks:
+                stage.operator.skip_until(last_ticks[stage.node.name])
+
+    def held_until_ms(self, node: Node) -> int | None:
+        """The step's own time at which its open windows are all closed; None if it has none."""
+        stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
+        return stage.operator.held_until_ms() if isinstance(stage, OperatorStage) else None
+
+    def is_holding(self, node: Node) -> bool:
+        """Whether a step holds results back until time advances."""
+        schedule = node.schedule if isinstance(node, StoreNode) else None
+        stages = (self._stages.get(one) for one in (node, schedule) if one is not None)
+        return any(isinstance(one, OperatorStage) and one.operator.is_holding() for one in stages)
+
+    # Commit
+
+    @property
+    def counts(self) -> TaskCounts:
+        """What the task has committed in this worker."""
+        return self._counters.snapshot().get(self.id, TaskCounts())
+
+    def dirty_count(self) -> int:
+        """How many keys wait for the next commit."""
+        return sum(stage.operator.dirty_count() for stage in self._operators)
+
+    def set_releases_updates(self, releases: bool) -> None:
+        """See `Operator.releases_updates`."""
+        for stage in self._operators:
+            stage.operator.releases_updates = releases
+
+    def flush(self, inputs: InputsRead) -> bool:
+        """Encode what changed: changelog rows and updates go to the outputs.
+
+        Returns False if it has to wait for async calls; call it again then.
+        """
+        first, self._flush_at = self._flush_at or 0, None
+        for at, stage in enumerate(self._in_order[first:], first):
+            stage.process(self.stream_time_ms)
+            if self.calls.stops_at(stage):
+                self._flush_at = at
+                return False
+            if isinstance(stage, OperatorStage):
+                self._flush_stage(stage, inputs)
+        return True
+
+    def _flush_stage(self, stage: OperatorStage, inputs: InputsRead) -> None:
+        name = stage.node.name
+        flushed = self._flushed[name] = stage.flush(self.stream_time_ms)
+        if flushed.changelog:
+            self._written_changelogs.add(name)
+            flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
+            self.outputs.add_to(self.changelog_of(name), self.id.partition, flushed.changelog)
+
+    def written(self, inputs: InputsRead, commit_number: int) -> None:
+        """The commit is durable: write the stores, and publish the counts."""
+        for stage in self._operators:
+            changes = self._flushed.pop(stage.node.name, Flushed()).changes
+            if isinstance(stage.node, StoreNode):
+                store = self.stores[stage.node.name]
+                time_ms = stage.now_ms if stage.node.has_windows else self.stream_time_ms
+                before = store.position()
+                position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
+                if changes or position != before:
+                    store.write(changes, structs.replace(position, commit_number=commit_number))
+            stage.written(self._memory)
+        self._counters.commit(self.id, self.tally)
+        for ids in self._ids.values():
+            ids.committed()
+        if self.writer.traces is not None:
+            self.writer.traces.committed()
+
+    def written_changelogs(self) -> dict[str, str]:
+        """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
+        return {name: self.changelog_of(name) for name in self._written_changelogs}
+
+    def note_changelog_end(self, store: str, end_offset: int) -> None:
+        """Right after a commit: the store has all of its changelog below this offset."""
+        self._written_changelogs.discard(store)
+        position = structs.replace(
+            self.stores[store].position(),
+            changelog_offset=end_offset,
+            current_ms=self._wall_clock(),
+        )
+        self.stores[store].write((), position)
+
+    def changelog_of(self, store: str) -> str:
+        """The changelog topic of one of its stores."""
+        node = next(node for node in self.sub_topology.stores if node.name == store)
+        return self._topology.changelog_of(node)
+
+    # Wiring
+
+    def new_ctx(self, step: Node, key_serde: Serde[Any]) -> Ctx:
+        """A context for a step that runs on the task thread."""
+        return self._ids_of(step).context(key_serde, partial(self.writer.send, step))
+
+    def command_senders(self) -> list[str]:
+        """See `TaskPosition.command_senders`."""
+        return [step.name for step, ids in self._ids.items() if ids.has_repeatable_commands]
+
+    def _ids_of(self, step: Node) -> RecordIds:
+        if step not in self._ids:
+            self._ids[step] = RecordIds(self._topology.app, step)
+        return self._ids[step]
+
+    def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
+        send = partial(self.writer.prepare_send, node)
+        return AsyncStage(
+            node,
+            self.id,
+            runner,
+            self._pulse,
+            ids=self._ids_of(node),
+            prepare_send=send,
+            fail=self.writer.on_failure(node),
+            then=partial(self._follow, node),
+            counts=self.tally.steps[node.name],
+            traces=self.writer.traces,
+        )
+
+    def _bind(
+        self,
+        segment: Segment | None,
+        origin: Node,
+        time_arguments: TimeArguments,
+        topic: str = "",
+        replaced: Mapping[str, Any] | None = None,
+        *,
+        looks_ahead: bool = True,
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment to this task; the result runs it and advances stream time."""
+        if segment is None:
+            return lambda rows: None
+        bound = segment
+        arguments = {**bound.constants, **time_arguments(bound, topic)}
+        arguments["fail"] = self.writer.on_segment_failure(bound, origin)
+        arguments["pulse"] = self._pulse
+        arguments["dropped"] = self._drops.without_value
+        arguments["keyless"] = self._drops.without_key
+        for parameter, written in bound.sinks.items():
+            arguments[parameter] = self.writer.append_to(written)
+        for parameter, (node, side) in bound.stages.items():
+            arguments[parameter] = self._stages[node].inputs[side].append
+        for parameter, table in bound.lookups.items():
+            if isinstance(table, GlobalTableNode):
+                arguments[parameter] = self._global_rows.reader_of(table)
+            else:
+                arguments[parameter] = table.lookup(self._operators.context_of(table))
+        for parameter, step in bound.counts.items():
+            arguments[parameter] = self.tally.steps[step.name]
+        for parameter, (step, serde) in bound.contexts.items():
+            arguments[parameter] = self.new_ctx(step, serde)
+        for parameter, step in bound.functions.items():
+            if isinstance(step, MapNode) and step.function.resources:
+                arguments[parameter] = self.pool.resources.bind(step.function)
+        arguments.update(replaced or {})
+        traces = None if replaced else self.writer.traces
+        if traces is not None:
+            traces.wrap_arguments(bound, arguments)
+        look_ahead = self.calls.look_aheads.get(topic) if looks_ahead else None
+        if look_ahead is not None:
+            look_ahead.replace(arguments, traces)
+        run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
+
+        def run_and_advance(rows: Sequence[Any]) -> None:
+            self.stream_time_ms = run(rows, self.stream_time_ms)
+
+        run_rows: Callable[[Sequence[Any]], None] = run_and_advance
+        if traces is not None:
+            run_rows = traces.row_by_row(run_rows, origin, reads_topic=bool(topic))
+        return run_rows if look_ahead is None else partial(look_ahead.run, run_rows)

@@ -1,0 +1,141 @@
+"""Stages: the steps of a task that buffer rows (tables, joins, async steps) and emit results."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any, Protocol
+
+from flowlog.streams.operators.late_warning import PARTLY_LATE, LateWarning
+from flowlog.streams.operators.rows import Row
+from flowlog.streams.runtime.results.counters import Outcome
+from flowlog.streams.runtime.results.drops import Drops
+from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
+from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
+from flowlog.streams.state.entry import Flushed
+from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
+
+Continue = Callable[[Sequence[Any]], None]
+"""Runs the segment after a stage over rows."""
+
+Late = Callable[[Sequence[Row]], None]
+"""Handles late rows."""
+
+
+class TaskStage(Protocol):
+    """A step that buffers rows. Upstream segments fill `inputs`, one list per side."""
+
+    inputs: Sequence[list[Any]]
+
+    def process(self, stream_time_ms: int) -> None:
+        """Process the buffered rows and emit any immediate results."""
+        ...
+
+
+class OperatorStage:
+    """Feeds an operator, and passes on what it emits or finds late.
+
+    Downstream of steps that hold rows back, its time trails the task's by `delay_ms`. That time
+    advances only at a commit, after those steps have emitted their rows.
+    """
+
+    def __init__(
+        self,
+        node: OperatorNode,
+        context: StepContext,
+        then: Continue,
+        *,
+        delay_ms: int | None,
+        late: Sequence[Late],
+        counts: Counter[Outcome],
+        drops: Drops,
+    ) -> None:
+        """`late` has one function for each side."""
+        self.node = node
+        self.operator = node.build(context)
+        self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
+        self.now_ms = context.now_ms
+        self._then = node.emitter(then)
+        self._delay_ms = delay_ms
+        self._late = late
+        self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
+        self._counts = counts
+        self._drops = drops
+        self._row_bytes = USUAL_ROW_BYTES
+
+    def process(self, stream_time_ms: int) -> None:
+        if self._delay_ms is None:
+            self.now_ms = stream_time_ms
+        operator = self.operator
+        for side, rows in enumerate(self.inputs):
+            if rows:
+                self._counts["records"] += len(rows)
+                if self._delay_ms is not None:
+                    now = (self.now_ms,)
+                    rows[:] = [row[:4] + now + row[5:] for row in rows]
+                given = rows if operator.before_process is None else operator.before_process(rows)
+                if results := operator.process(given, side):
+                    self._then(results)
+                if operator.late or operator.partly_late:
+                    self._put_late_aside(side)
+        if results := operator.advance(self.now_ms):
+            self._then(results)
+        if operator.dropped_count:
+            keyless = (row[3] for rows in self.inputs for row in rows if row[0] is None)
+            self._drops.in_operator(self.node, operator.dropped_count, next(keyless, None))
+            operator.dropped_count = 0
+        for rows in self.inputs:
+            rows.clear()
+
+    def fire_wall_timers(self, until_ms: int, stream_time_ms: int, limit: int) -> int:
+        """Call the step for at most `limit` wall-clock timers that are due; return how many."""
+        count = 0
+        for results in islice(self.operator.fire_wall_timers(until_ms, stream_time_ms), limit):
+            if results:
+                self._then(results)
+            count += 1
+        return count
+
+    def flush(self, stream_time_ms: int) -> Flushed:
+        """After `process`: emit updates, and return the changes for the commit to write.
+
+        Raises:
+            NotStorableError: a function gave a state that does not fit its annotation.
+        """
+        if self._delay_ms is not None:
+            self.now_ms = delayed_ms(stream_time_ms, self._delay_ms)
+            self.process(stream_time_ms)
+        try:
+            flushed = self.operator.flush()
+        except ENCODING_ERRORS as error:
+            if isinstance(self.node, UserStateNode):
+                raise NotStorableError("state", self.node.name, error) from error
+            raise
+        if flushed.changes:
+            self._row_bytes = row_bytes(flushed.changes)
+        if self.operator.after_flush is not None:
+            self.operator.after_flush(flushed, self.now_ms)
+        if flushed.updates:
+            self._then(flushed.updates)
+        return flushed
+
+    def written(self, memory: StateMemory) -> None:
+        """The commit is done. The row cache is resized to fit the memory budget."""
+        self.operator.cache_entries = memory.rows(self._row_bytes)
+        self.operator.written(self.now_ms)
+
+    def _put_late_aside(self, side: int) -> None:
+        late, partly_late = self.operator.late, self.operator.partly_late
+        if late:
+            self._counts["late"] += len(late)
+            self._late[side](late)
+            late.clear()
+        if partly_late:
+            self._partly_late(partly_late)
+            partly_late.clear()
+
+
+def delayed_ms(stream_time_ms: int, delay_ms: int | None) -> int:
+    """The time of a stage; -1 before any record."""
+    return max(-1, stream_time_ms - (delay_ms or 0))

@@ -1,0 +1,212 @@
+"""The spans of one task. This module is imported only when tracing is on.
+
+Generated code knows nothing of traces. It is given one row at a time, within that row's span, and
+the functions that it calls are wrapped. A record's span is `process TOPIC`; the calls of its steps
+are children of it. What a table or another operator emits gets a span `emit STEP`. That continues
+the trace of its record, or of the last record of its key since the last commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from opentelemetry import context, trace
+from opentelemetry.context import Context
+from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
+
+from flowlog.streams.functions import Form
+from flowlog.streams.progress.marks import HEADER
+from flowlog.streams.serdes.windowed import START_BYTES
+from flowlog.streams.topology.nodes import MapNode, Node
+from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.topology import SubTopology
+from flowlog.tracing import attributes, context_in, with_context
+
+if TYPE_CHECKING:
+    from flowlog.streams.runtime.calls.attempts import Item
+    from flowlog.streams.runtime.calls.call_pool import AsyncFunction
+    from flowlog.streams.runtime.results.outputs import OutRow
+
+Run = Callable[[Sequence[Any]], None]
+Place = tuple[str, int]
+"""Topic and offset."""
+
+_END: Final = object()
+
+
+class TaskTraces:
+    """Used by the task thread, except `for_send` and what `around_calls` returns."""
+
+    def __init__(self, tracer: Tracer, app: str, sub_topology: SubTopology) -> None:
+        self._tracer = tracer
+        self._app = app
+        self._with_marks = {one.topic.name for one in sub_topology.sources if one.is_repartition}
+        self._open: dict[Place, Span] = {}
+        self._of_records: dict[Place, Context] = {}
+        self._of_keys: dict[tuple[str, Any], Context] = {}
+        """By the step that has gathered a row, and its key."""
+
+    def committed(self) -> None:
+        """Forget all records, except those whose async calls were started ahead."""
+        self._of_records = {place: self._of_records[place] for place in self._open}
+        self._of_keys.clear()
+
+    # Records
+
+    @contextmanager
+    def within(self, message: Any) -> Iterator[None]:
+        """Make the span of a message the current one. The first time starts it."""
+        topic, offset = place = message.topic(), message.offset()
+        if topic in self._with_marks and message.key() is None:
+            yield
+            return
+        if place not in self._open:
+            parent = context_in(message.headers())
+            own = attributes("process", topic) | {
+                "messaging.consumer.group.name": self._app,
+                "messaging.destination.partition.id": str(message.partition()),
+                "messaging.kafka.offset": offset,
+            }
+            span = self._tracer.start_span(f"process {topic}", parent, SpanKind.CONSUMER, own)
+            self._open[place] = span
+            self._of_records[place] = trace.set_span_in_context(span, parent)
+        with _attached(self._of_records[place]):
+            yield
+
+    def context_of(self, step: Node, key: bytes | None, message: Any) -> Context:
+        """Of a row that a step has gathered or emits; empty if it is not known."""
+        if message is not None and (own := self._of_records.get(_place_of(message))):
+            return own
+        keys = [key]
+        if key is not None and step.window is not None:  # One or two times follow the key.
+            keys = [key[:-START_BYTES], key[: -2 * START_BYTES], key]
+        found = (self._of_keys.get((step.name, one)) for one in keys)
+        return next(filter(None, found), Context())
+
+    def for_send(self, step: Node, headers: Any, message: Any) -> Any:
+        """The headers for `ctx.send`. No span is current while an operator calls its step."""
+        if trace.get_current_span().get_span_context().is_valid:
+            return with_context(headers)
+        return with_context(headers, self.context_of(step, None, message))
+
+    # Segments
+
+    def wrap_arguments(self, segment: Segment, arguments: dict[str, Any]) -> None:
+        """Replace what the generated code calls."""
+        arguments["fail"] = partial(_fail, arguments["fail"])
+        for name, step in segment.functions.items():
+            arguments[name] = self.around(step, arguments[name])
+        for name in segment.sinks:
+            arguments[name] = partial(_write, arguments[name])
+        for name, (step, _) in segment.stages.items():
+            arguments[name] = partial(self._gather, step, arguments[name])
+
+    def row_by_row(self, run: Run, origin: Node, *, reads_topic: bool) -> Run:
+        """`origin`: the step whose rows the segment gets, unless it reads a topic."""
+        return (
+            partial(self._run_messages, run)
+            if reads_topic
+            else partial(self._run_rows, run, origin)
+        )
+
+    def _run_messages(self, run: Run, messages: Sequence[Any]) -> None:
+        for message in messages:
+            try:
+                with self.within(message):
+                    run((message,))
+            finally:
+                if (span := self._open.pop(_place_of(message), None)) is not None:
+                    span.end()
+
+    def _run_rows(self, run: Run, origin: Node, rows: Sequence[Any]) -> None:
+        for row in rows:
+            with _attached(
+                self.context_of(origin, row[0], row[3] if origin.emits_results else None)
+            ):
+                if isinstance(origin, MapNode):  # Its call had a span.
+                    run((row,))
+                    continue
+                with self._tracer.start_as_current_span(f"emit {origin.name}"):
+                    run((row,))
+
+    def _gather(self, step: Node, append: Callable[[Any], None], row: Any) -> None:
+        self._of_keys[step.name, row[0]] = context.get_current()
+        append(row)
+
+    # Calls
+
+    def around(self, step: Node, function: Callable[..., Any]) -> Callable[..., Any]:
+        """A step's function, with a span for each call. Filters and `by=` get none."""
+        if not isinstance(step, MapNode):
+            return function
+        is_generator = step.function.form is Form.GENERATOR
+        traced = partial(self._generate if is_generator else self._call, step.name, function)
+
+        def call(*arguments: Any) -> Any:
+            """Spans cost far more than a small step, even in a trace that is not kept."""
+            return (traced if trace.get_current_span().is_recording() else function)(*arguments)
+
+        return call
+
+    def _call(self, name: str, function: Callable[..., Any], *arguments: Any) -> Any:
+        with self._tracer.start_as_current_span(name):
+            return function(*arguments)
+
+    def _generate(
+        self, name: str, function: Callable[..., Iterable[Any]], *arguments: Any
+    ) -> Iterator[Any]:
+        """The span is not the current one while later steps work on a result."""
+        span = self._tracer.start_span(name)
+        try:
+            with trace.use_span(span):
+                results = iter(function(*arguments))
+            while True:
+                with trace.use_span(span):
+                    result = next(results, _END)
+                if result is _END:
+                    return
+                yield result
+        finally:
+            span.end()
+
+    def around_calls(self, step: Node, run: AsyncFunction) -> AsyncFunction:
+        """`Attempts.run` with a span. That of a batch starts a trace, with links to its records."""
+
+        async def call(*items: Item) -> Any:
+            parent, links = items[0].trace, None
+            if len(items) > 1:
+                spans = (trace.get_current_span(item.trace).get_span_context() for item in items)
+                parent, links = Context(), [Link(span) for span in spans if span.is_valid]
+            with _attached(parent), self._tracer.start_as_current_span(step.name, links=links):
+                return await run(*items)
+
+        return call
+
+
+def _place_of(message: Any) -> Place:
+    return message.topic(), message.offset()
+
+
+@contextmanager
+def _attached(current: Context) -> Iterator[None]:
+    token = context.attach(current)
+    try:
+        yield
+    finally:
+        context.detach(token)
+
+
+def _fail(fail: Callable[..., None], error: Exception, *record: Any) -> None:
+    trace.get_current_span().set_status(StatusCode.ERROR, f"{type(error).__name__}: {error}")
+    fail(error, *record)
+
+
+def _write(append: Callable[[OutRow], Any], row: OutRow) -> None:
+    """In a repartition topic, the header with the writer's time has to stay the last."""
+    key, value, time_ms, headers, message = row
+    own = list(headers or ())
+    last = [own.pop()] if own and own[-1][0] == HEADER else []
+    append((key, value, time_ms, [*(with_context(own) or ()), *last] or None, message))

@@ -1,0 +1,406 @@
+"""Restricts what a worker reads and writes, according to the role of its app version.
+
+A version being built reads no further than the live version has committed, and writes only to its
+internal topics. At handover both stop at the same offsets: later messages are held back here, and
+the offset commits report when all earlier ones are processed.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final
+
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import ClusterView, CommitRefusedError, Polled, TopicPart, Transport
+from flowlog.streams.refusals import unfinished_reset
+from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow, Refused, Sender
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.stored.versions import VersionRole, Versions, role_of
+from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
+from flowlog.streams.topology.nodes.cron import CronNode
+from flowlog.streams.topology.topology import SubTopology, Topology
+
+log: Final = logging.getLogger("flowlog.streams.versions")
+
+FOLLOW_S: Final = 0.2
+DRAIN_TIMEOUT_S: Final = 30.0
+"""After waiting this long, the live version assumes the rebuild command died, and resumes."""
+FOLLOW_RETRY_S: Final = 1.0
+
+
+class HeldBack:
+    """Held-back messages, in arrival order."""
+
+    def __init__(self) -> None:
+        self._messages: dict[TopicPart, list[Any]] = {}
+        self._ends: dict[TopicPart, int] = {}
+        """End offsets of partitions with held messages; the client reports EOF only once."""
+
+    def __contains__(self, part: TopicPart) -> bool:
+        return part in self._messages
+
+    def __len__(self) -> int:
+        return len(self._messages)
+
+    def admit(
+        self,
+        polled: Polled,
+        limit_of: Callable[[TopicPart], int | None],
+        has_task: Callable[[TopicPart], bool],
+    ) -> Polled:
+        """Return the held and newly polled messages that are below each partition's limit.
+
+        A partition with held messages counts as read to its end.
+
+        Args:
+            limit_of: a partition's offset limit; None for no limit.
+            has_task: whether a task consumes the partition; if not, its messages are fetched again.
+        """
+        self._ends.update(polled.ends)
+        admitted = Polled()
+        for part in dict.fromkeys([*self._messages, *polled.batches, *polled.ends]):
+            messages = polled.batches.get(part, [])
+            if has_task(part):
+                messages = self._below(limit_of(part), part, messages)
+            if messages:
+                admitted.batches[part] = messages
+            if part in self._messages:
+                admitted.ends[part] = self._messages[part][0].offset()
+            elif part in self._ends:
+                end_offset = self._ends.pop(part)
+                if not messages or end_offset > messages[-1].offset():
+                    admitted.ends[part] = end_offset
+        return admitted
+
+    def count(self, part: TopicPart) -> int:
+        """The number of messages held for a partition."""
+        return len(self._messages.get(part, ()))
+
+    def drop(self, parts: Collection[TopicPart]) -> None:
+        """Drop the held messages of these partitions; they will be read again."""
+        for part in parts:
+            self._messages.pop(part, None)
+            self._ends.pop(part, None)
+
+    def _below(self, limit: int | None, part: TopicPart, messages: list[Any]) -> list[Any]:
+        waiting = self._messages.get(part)
+        if waiting is not None:
+            if limit is not None and limit <= waiting[0].offset():
+                waiting += messages
+                return []
+            messages = self._messages.pop(part) + messages
+        if not messages or limit is None or messages[-1].offset() < limit:
+            return messages
+        at = bisect_left(messages, limit, key=lambda message: message.offset())
+        self._messages[part] = messages[at:]
+        return messages[:at]
+
+
+class VersionGuard:
+    """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
+
+    def __init__(self, transport: Transport, view: ClusterView, topology: Topology) -> None:
+        """Nothing connects yet."""
+        self.running_parts: Callable[[], Collection[TopicPart]] = tuple
+        """The partitions of the worker's running tasks, once it has any."""
+        self._transport = transport
+        self._clock = transport.clock
+        self._view = view
+        self._app, self._version = name_and_version(topology.app)
+        self._log = transport.open_versions(self._app)
+        self._own_topics = {topic.name for topic in topology.internal_topics}
+        aggregates = topology.aggregate_topics()
+        self._commands = {one.commands for one in aggregates}
+        self._echoes = {topic for one in aggregates for topic in (one.events, one.outcomes)}
+        """What aggregates write and read again. The live version reads it to the end."""
+        self._sources = set(topology.source_topics()) - self._own_topics - self._echoes
+        self._uses_wall_clock = bool(wall_clock_steps(topology))
+        self._role = VersionRole()
+        self._applied_versions: Versions | None = None
+        self._draining_since_s = 0.0
+        self._held = HeldBack()
+        self._limits: dict[TopicPart, int] = {}
+        """The live version's committed offset for each followed partition."""
+        self._has_limit: set[TopicPart] = set()
+        """The followed partitions whose limit was fetched, after the live version loaded them."""
+        self._idle: set[TopicPart] = set()
+        """The followed partitions where the live version was idle at that offset."""
+        self._stop_offsets: dict[TopicPart, int] = {}
+        """Where the live version stops reading, once it is asked to finish."""
+        self._live_releases = True
+        """False if the live version runs b95a1ce7, which keeps its updates: this one must, too."""
+        self._next_follow_s = 0.0
+        self._follower: ClusterView | None = None
+
+    # What the version may do
+
+    @property
+    def role(self) -> VersionRole:
+        """What the version may do now."""
+        return self._role
+
+    def check(self) -> None:
+        """Read the version log to its end.
+
+        Raises:
+            StateError: this one is neither live nor being built.
+            ConfigError: it is being built, and would not read everything.
+            ClientError: the cluster does not respond.
+        """
+        versions = self._log.refresh()
+        if versions.live < self._version != versions.next:
+            live = application_id(self._app, versions.live)
+            if not self._view.positions(live):  # it has never run, or was reset
+                if reset_topic(live) in self._view.topic_names():
+                    raise unfinished_reset(live)
+                self._log.append(versions.settled(live=self._version))
+        self._update_role()
+        needs_all = self._commands or not self._role.is_live
+        if needs_all and not self._transport.settings.reads_from_start:
+            raise ConfigError(
+                "aggregates and the tables of a new version are computed from the first record on",
+                hint="leave out -X auto.offset.reset",
+            )
+
+    def poll(self) -> None:
+        """Poll for version changes without blocking. Raises StateError like `check`."""
+        self._log.poll()
+        self._update_role()
+        if self._role.followed:
+            self._follow()
+        if self._role.is_live and self._role.drain_request:
+            self._maybe_resume()
+
+    def close(self) -> None:
+        """Close the connections."""
+        self._log.close()
+        self._stop_following()
+
+    def query_refusal_reason(self) -> str | None:
+        """Why external queries are refused; None if they are served."""
+        if self._role.is_live:
+            return None
+        live = self._log.versions.live
+        return f"version {self._version} is being built, query version {live}"
+
+    # Input
+
+    def admit(self, polled: Polled, has_task: Callable[[TopicPart], bool]) -> Polled:
+        """The newly polled and previously held messages that may be processed now."""
+        if not self._held and not self._role.followed and not self._role.drain_request:
+            return polled
+        admitted = self._held.admit(polled, self.limit, has_task)
+        if not self._role.is_live:  # The live version has decided these commands.
+            for part in [part for part in admitted.batches if part[0] in self._commands]:
+                skipped_end = admitted.batches.pop(part)[-1].offset() + 1
+                admitted.ends.setdefault(part, skipped_end)
+        for part in admitted.ends.keys() - self._has_limit:
+            if part[0] in self._role.followed and part in self._held:
+                del admitted.ends[part]  # A table would count as loaded while it is still empty.
+        return admitted
+
+    def will_admit_more(self, part: TopicPart) -> bool:
+        """Whether held messages follow as soon as the live version has committed them.
+
+        A task's other inputs must wait for them, or they would be late.
+        """
+        return part in self._held and not self._role.drain_request
+
+    def held_count(self, part: TopicPart) -> int:
+        """The number of messages held for a partition."""
+        return self._held.count(part)
+
+    def forget(self, parts: Collection[TopicPart]) -> None:
+        """Drop these partitions' held messages; they will be read again, here or elsewhere."""
+        self._held.drop(parts)
+        for part in parts:  # Its next task may already count as finished, so it must read nothing.
+            self._stop_offsets.pop(part, None)
+
+    def may_idle(self, task: Task) -> bool:
+        """Whether a task without input may report idle, so that others stop waiting for it.
+
+        It may not while input is held back, since that input may have earlier timestamps. Both
+        versions must also close the same windows: the new version is idle where the live one is,
+        and the live one's idleness is frozen once it is asked to finish.
+        """
+        if self._role.is_live:
+            return not self._role.drain_request and not self._held
+        parts = [(topic, task.partition) for topic in task.topics]
+        for part in parts:
+            self.limit(part)  # also follow partitions that never had a record
+        return all(
+            part in self._idle if part[0] in self._role.followed else part not in self._held
+            for part in parts
+        )
+
+    @property
+    def drain_request(self) -> int:
+        """The entry number that tasks must report once they have finished; 0 if none.
+
+        Negative if they can never finish, because the wall clock closes windows or fires timers.
+        """
+        return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
+
+    @property
+    def releases_updates(self) -> bool:
+        """Whether tables must emit what `emit=fl.every(...)` holds back.
+
+        Which updates wait depends on batches and commits, so two versions agree only if none does.
+        """
+        return bool(self._role.drain_request) and (self._role.is_live or self._live_releases)
+
+    def limit(self, part: TopicPart) -> int | None:
+        """The first offset to hold back; None if there is no limit. Starts following the partition."""
+        if part[0] in self._own_topics:
+            return None
+        if part[0] in self._role.followed:
+            return self._limits.setdefault(part, 0)
+        if part[0] in self._echoes:
+            return None
+        if part[0] in self._commands and not self._role.is_live:
+            return 0
+        return self._stop_offsets.get(part, 0) if self._role.drain_request else None
+
+    def _follow(self) -> None:
+        """Periodically fetch the live version's committed offsets."""
+        if self._clock.monotonic_s() < self._next_follow_s:
+            return
+        self._next_follow_s = self._clock.monotonic_s() + FOLLOW_S
+        self._follower = self._follower or self._transport.open_view(is_quick=True)
+        parts, live = set(self._limits), application_id(self._app, self._log.versions.live)
+        try:
+            found = self._follower.commits(live, parts)
+        except ClientError as error:
+            log.info("cannot read the live version's offsets: %s", error)
+            self._next_follow_s = self._clock.monotonic_s() + FOLLOW_RETRY_S
+            return
+        for entry in found:
+            part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
+            if position is not None:
+                self._limits[part] = entry.offset
+                self._live_releases &= isinstance(position.definition, str)
+                (self._idle.add if position.is_idle else self._idle.discard)(part)
+                if entry.topic in position.loading:
+                    parts.discard(part)
+        self._has_limit |= parts
+
+    def _stop_following(self) -> None:
+        if self._follower is not None:
+            self._follower.close()
+            self._follower = None
+
+    # Output
+
+    def wrap_sender(self, sender: Sender) -> Sender:
+        """Wrap a sender to drop the outputs that this version may not write yet."""
+        return _GuardedSender(sender, self._own_topics, self._may_write)
+
+    def _may_write(self, topic: str) -> bool:
+        """Whether this version may write to an external topic.
+
+        During handover the version log is refreshed first: another worker may already know that
+        this version is live, and have sent the records being processed here.
+        """
+        if not self._role.is_live and self._role.drain_request:
+            try:
+                self._log.refresh()
+            except ClientError as error:
+                raise CommitRefusedError(str(error)) from None  # the work is done again
+            self._update_role()
+        if not self._role.is_live and topic in self._sources - self._commands:
+            raise reads_what_it_writes(topic)
+        return self._role.is_live
+
+    def _update_role(self) -> None:
+        if self._log.versions is self._applied_versions:
+            return
+        self._applied_versions, before = self._log.versions, self._role
+        self._role = role_of(self._app, self._version, self._applied_versions)
+        if self._role.is_live and not before.is_live:
+            log.info("version %d of %s is live", self._version, self._app)
+            self._stop_following()
+        if self._role.is_live and self._log.versions.step == "stopping":
+            self._choose_stop_offsets()
+        if self._role.drain_request and not before.drain_request:
+            self._draining_since_s = self._next_follow_s = self._clock.monotonic_s()
+            log.info("version %d of %s is finishing its in-flight work", self._version, self._app)
+
+    def _choose_stop_offsets(self) -> None:
+        """Finish with all that has been written so far, also what open transactions still hide.
+
+        If each topic stopped wherever it was, one would be ahead of the records that the other leaves
+        to the new version.
+        """
+        parts = [Partition(*part) for part in self.running_parts() if part[0] in self._sources]
+        try:
+            ends = self._view.end_offsets(parts) if parts else {}
+        except ClientError as error:
+            log.warning(
+                "stops reading at once, so records at the switch may be out of order: %s", error
+            )
+            ends = {}
+        self._stop_offsets = {(part.topic, part.number): end for part, end in ends.items()}
+
+    def _maybe_resume(self) -> None:
+        if self._clock.monotonic_s() < self._draining_since_s + DRAIN_TIMEOUT_S:
+            return
+        self._draining_since_s = self._clock.monotonic_s()
+        log.warning("the rebuild of %s was abandoned: this version resumes", self._app)
+        try:
+            self._log.append(self._log.versions.then(step="building"))
+        except FlowlogError as error:
+            log.warning("cannot resume yet: %s", error)
+        self._update_role()
+
+
+def wall_clock_steps(topology: Topology) -> list[str]:
+    """The steps with `idle_close` or wall-clock timers, except the crons that can be handed over."""
+    return [
+        node.name
+        for sub_topology, node in topology.stores()
+        if (node.idle_close_ms is not None or node.has_wall_timers)
+        and not (isinstance(node, CronNode) and _is_alone(sub_topology))
+    ]
+
+
+def _is_alone(cron: SubTopology) -> bool:
+    """Then no state depends on earlier ticks, and the task's stream time is its last tick."""
+    return len(cron.sources) == len(cron.stores) == 1 and not cron.writes
+
+
+def reads_what_it_writes(topic: str) -> StateError:
+    """The error for an app that reads its own output, which rules out a side-by-side rebuild."""
+    return StateError(
+        f"the app reads topic {topic} and writes it too: the new version would get the results of the"
+        " old one there",
+        code="CANNOT_REBUILD",
+        hint="use the stream or table directly instead of its topic",
+    )
+
+
+class _GuardedSender:
+    """A sender that drops rows for external topics until the version is live."""
+
+    def __init__(
+        self, sender: Sender, own_topics: set[str], may_write: Callable[[str], bool]
+    ) -> None:
+        self._sender = sender
+        self._own_topics = own_topics
+        self._may_write = may_write
+
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
+        if topic in self._own_topics or self._may_write(topic):
+            return self._sender.send(topic, rows, partition)
+        return ()
+
+    def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
+        self._sender.send_to(topic, partition, rows)

@@ -1,0 +1,1 @@
+"""The implementations of `ports`: direct, on librdkafka, and in memory."""

@@ -1,0 +1,261 @@
+"""A worker's consumer on the direct client: a group member, and a fetcher that follows it."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from flowlog.base.logs import RARELY
+from flowlog.client.cluster import Cluster
+from flowlog.client.direct.cursor import RECORDS_DAMAGED
+from flowlog.client.direct.fetcher import Fetcher, Jump
+from flowlog.client.direct.groups.classic import ClassicMember
+from flowlog.client.direct.groups.consumer import ConsumerMember
+from flowlog.client.direct.groups.coordinator import Coordinator
+from flowlog.client.direct.groups.member import (
+    Assign,
+    Change,
+    Identity,
+    Lost,
+    Member,
+    Revoke,
+    Stall,
+)
+from flowlog.client.direct.offset_commit import OffsetEntry
+from flowlog.client.errors import UNSUPPORTED, ClientError
+from flowlog.errors import FlowlogError
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import (
+    BATCH_RECORDS,
+    OFFSET_UNKNOWN,
+    Committed,
+    GroupListener,
+    Polled,
+    TopicPart,
+)
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.kafka.group_input import ClusterInput
+from flowlog.streams.transports.kafka.group_protocol import (
+    CLASSIC_SETTINGS,
+    GroupProtocol,
+    protocol_lost,
+)
+from flowlog.streams.transports.kafka.leader_watch import CUT_OFF, SILENT_S, WARN_S
+from flowlog.streams.transports.kafka.sender import SILENT_BROKER_MS
+
+log: Final = logging.getLogger("flowlog.streams.group")
+
+IDLE_STALLS_MAX: Final = 3
+"""A stall without computing is mostly a paused process or machine, which no client survives."""
+
+
+class InterpreterHeldError(FlowlogError):
+    """The group has dropped the worker because no Python thread could send a heartbeat."""
+
+    def __init__(self, stall: Stall) -> None:
+        super().__init__(
+            f"a call held the interpreter for {stall.duration_s:.0f} s, so the group dropped the"
+            " worker. It goes on with librdkafka, whose heartbeats need no interpreter;"
+            " --transport librdkafka selects that from the start",
+            code="INTERPRETER_HELD",
+        )
+
+
+class DirectInput(ClusterInput):
+    """A `GroupInput` that fetches whole batches."""
+
+    def __init__(
+        self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
+    ) -> None:
+        super().__init__(cluster, protocol, topology, stop)
+        self.membership: Identity | None = None
+        """As of the last assignment; see `GroupReader.membership`."""
+        self._fetcher = Fetcher(cluster.settings, timeout_s=SILENT_BROKER_MS / 1000)
+        brokers = self._fetcher.brokers
+        self._coordinator = Coordinator(brokers, self._group, brokers.pump)
+        self._member = self._new_member(cluster)
+        self._commits: dict[TopicPart, OffsetEntry] = {}
+        """The last one that was read or made for each partition."""
+        self._idle_stall_count = 0
+        self._is_closed = False
+
+    @property
+    def last_error_s(self) -> float:
+        return max(self._fetcher.brokers.last_error_s, self._member.brokers.last_error_s)
+
+    def subscribe(self, listener: GroupListener) -> None:
+        self._listener = listener
+        if self._topics:
+            self._member.start()
+
+    def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
+        """Raises `ClientError`, `StateError` for damaged records, or `InterpreterHeldError`."""
+        end_s = time.monotonic() + timeout_s
+        while True:
+            self._member.note_alive()
+            if obstacle := self._fetcher.brokers.pin.obstacle:  # Another client may find it.
+                raise ClientError(obstacle, code=UNSUPPORTED)
+            try:
+                self._member.apply_changes(self._apply)
+            except ClientError as error:
+                if self.is_incremental and error.code in ("UNSUPPORTED_ASSIGNOR", UNSUPPORTED):
+                    raise protocol_lost(error) from None
+                raise
+            polled = self._fetch(max(0.0, end_s - time.monotonic()), limit)
+            if polled.batches or polled.ends or not self._member.has_changes:
+                return polled
+
+    def keep_alive(self) -> None:
+        self._member.note_alive()
+
+    def pause(self, parts: Collection[TopicPart]) -> None:
+        self._fetcher.pause(parts)
+
+    def resume(self, parts: Collection[TopicPart]) -> None:
+        self._fetcher.resume(parts)
+
+    def read_again(self, offsets: Mapping[TopicPart, int]) -> None:
+        self._fetcher.seek({p: self._start_offset(p, offset) for p, offset in offsets.items()})
+
+    def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
+        return self._fetcher.seen_ends(parts)
+
+    def find_cut_off(self, parts: Collection[TopicPart], now_s: float) -> set[TopicPart]:
+        if cut_off := self._fetcher.cut_off(parts, SILENT_S):
+            for part in self._fetcher.cut_off(cut_off, WARN_S):
+                log.warning(CUT_OFF, *part, WARN_S, extra=RARELY)
+        return cut_off
+
+    def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
+        return self._fetcher.confirmed_s(part, seen_end)
+
+    def ask_leaders(self, parts: Collection[TopicPart]) -> None:
+        self._fetcher.ask_leaders(parts)
+
+    def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
+        if not parts:
+            return []
+        found = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
+        self._commits.update((one[:2], one) for one in found)
+        return [
+            Committed(*one[:4]) if one.offset >= 0 else Committed(*one[:2], OFFSET_UNKNOWN, None)
+            for one in found
+        ]
+
+    def entry_for(self, commit: Committed) -> OffsetEntry:
+        """The commit with the leader epoch of the last record that it covers."""
+        part = commit.topic, commit.partition
+        last, epoch = self._commits.get(part), self._fetcher.epoch_before(part, commit.offset)
+        if epoch < 0 and last is not None and last.offset == commit.offset:
+            epoch = last.leader_epoch
+        self._commits[part] = OffsetEntry(*part, commit.offset, commit.metadata, epoch)
+        return self._commits[part]
+
+    def member_id(self) -> str:
+        identity = self._member.identity
+        return identity.member_id if identity.epoch > 0 else ""
+
+    def current_membership(self) -> Identity | None:
+        """`membership` with the newest epoch, unless the group has dropped that member."""
+        last, newest = self.membership, self._member.identity
+        is_same = self.is_incremental and last is not None and last.member_id == newest.member_id
+        return newest if is_same else last
+
+    def rejoin(self) -> None:
+        self._member.rejoin()
+
+    def close(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        try:
+            if parts := sorted(self._fetcher.assignment()):
+                self._apply(Lost(None) if self._member.is_lost else Revoke(parts))
+        except FlowlogError as error:
+            log.warning("%s: %s; other workers will redo its work", self._group, error)
+        finally:
+            self._member.close()
+            self._fetcher.close()
+
+    def _new_member(self, cluster: Cluster) -> Member:
+        def seconds(name: str) -> float:
+            return cluster.settings.number(name, int(str(CLASSIC_SETTINGS[name]))) / 1000
+
+        kind: Callable[..., Member] = partial(ConsumerMember, assignor=self.assignor)
+        if not self.is_incremental:
+            kind = partial(
+                ClassicMember,
+                session_timeout_s=seconds("session.timeout.ms"),
+                heartbeat_s=seconds("heartbeat.interval.ms"),
+            )
+        return kind(
+            cluster.settings,
+            self._group,
+            self._topics,
+            poll_interval_s=self.poll_interval_s,
+            timeout_s=SILENT_BROKER_MS / 1000,
+            on_change=self._fetcher.wake,
+        )
+
+    def _fetch(self, timeout_s: float, limit: int) -> Polled:
+        if not (limit := self.ration.allow(limit, timeout_s)):
+            return Polled()
+        try:
+            fetched = self._fetcher.poll(timeout_s, limit=limit)
+        except ClientError as error:
+            if error.code == RECORDS_DAMAGED:
+                raise StateError(str(error), code=error.code, hint=error.hint) from None
+            raise
+        for problem in fetched.errors:
+            log.warning("%s", problem, extra=RARELY)
+        if fetched.jumps:
+            self._report_jumps(fetched.jumps)
+        self.ration.count += sum(map(len, fetched.records.values()))
+        return Polled(fetched.records, fetched.ends)
+
+    def _report_jumps(self, jumps: Sequence[Jump]) -> None:
+        if skipped := {one.part: one.offset for one in jumps if one.cause == "out of range"}:
+            self._report_skipped(skipped)
+        for one in jumps:
+            if one.cause != "out of range":
+                text = "%s-%d was %s before offset %d; reading goes on at %d"
+                log.warning(text, *one.part, one.cause, one.offset, one.new_offset)
+
+    # Rebalances
+
+    def _apply(self, change: Change) -> None:
+        match change:
+            case Assign(parts, identity):
+                self.membership = identity
+                if parts or not self.is_incremental:  # Else they are yet to come: it is not ready.
+                    self._take_partitions(parts)
+            case Revoke(parts):
+                self.is_assigned = self.is_incremental
+                try:
+                    self._listener.on_revoked(parts)
+                finally:
+                    self._fetcher.unassign(parts)
+            case Lost(stall):
+                self.is_assigned = False
+                try:
+                    self._listener.on_lost()
+                finally:
+                    self._fetcher.unassign(self._fetcher.assignment())
+                if stall is not None:
+                    self._check_stall(stall)
+
+    def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
+        self._fetcher.assign({p: self._start_offset(p, offset) for p, offset in offsets.items()})
+        for part in offsets.keys() & self._commits.keys():
+            commit = self._commits[part]
+            self._fetcher.expect_epoch(part, commit.offset, commit.leader_epoch)
+
+    def _check_stall(self, stall: Stall) -> None:
+        """The same call would run again, and the worker would be dropped for ever."""
+        self._idle_stall_count += 1
+        if stall.cpu_s > stall.duration_s / 10 or self._idle_stall_count >= IDLE_STALLS_MAX:
+            raise InterpreterHeldError(stall)

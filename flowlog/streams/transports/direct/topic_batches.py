@@ -1,0 +1,80 @@
+"""`TopicBatches`: turns the rows for one topic into batches, without a Python call for each row."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from flowlog.client.direct.producer import Producer
+from flowlog.records.batch import HEADER_BYTES
+from flowlog.records.native import codec
+from flowlog.streams.errors import RecordTooLargeError
+from flowlog.streams.runtime.results.outputs import Refused
+
+
+class TopicBatches:
+    """It hands full batches to the producer, and keeps the others until `hand_over`."""
+
+    def __init__(
+        self,
+        producer: Producer,
+        topic: str,
+        partition_count: int,
+        *,
+        batch_bytes: int,
+        record_bytes_max: int,
+        sticky_s: float,
+    ) -> None:
+        """`sticky_s`: how long rows without a key go to the same partition."""
+        self.partition_count = partition_count
+        self._producer, self._topic = producer, topic
+        self._body_bytes_max = record_bytes_max - HEADER_BYTES
+        self._batcher = codec.Batcher(partition_count, min(batch_bytes, record_bytes_max))
+        self._sticky_s = sticky_s
+        self._keyless, self._keyless_until_s = random.randrange(partition_count), 0.0
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the rows that the producer does not have yet."""
+        return int(self._batcher.size_bytes)
+
+    def add(self, rows: Sequence[Any], partition: int) -> list[Refused]:
+        """Returns the rows that cannot be encoded, or are too large for any topic."""
+        before_bytes = self._batcher.size_bytes
+        refused: list[Refused] = self._batcher.add(rows, partition, self._keyless_partition())
+        may_have_giant = self._batcher.size_bytes - before_bytes > self._body_bytes_max
+        has_giant = False
+        for body in self._batcher.take(may_have_giant):
+            if len(body[4]) > self._body_bytes_max:  # It is one row.
+                has_giant = True
+            else:
+                self._producer.add(self._topic, body)
+        return refused + self._giants(rows) if has_giant else refused
+
+    def hand_over(self) -> None:
+        """Give the producer the batches that are not full."""
+        for body in self._batcher.take(True):
+            self._producer.add(self._topic, body)
+
+    def _giants(self, rows: Sequence[Any]) -> list[Refused]:
+        scale, found = codec.Batcher(1, 1), []
+        for row in rows:
+            scale.add([row], 0, 0)
+            if (size_bytes := scale.size_bytes) > self._body_bytes_max:
+                key = row[0].encode() if isinstance(row[0], str) else row[0]
+                error: Exception = RecordTooLargeError(self._topic, HEADER_BYTES + size_bytes, key)
+                found.append((error, row))
+            scale.take(True)
+        return found
+
+    def _keyless_partition(self) -> int:
+        """The partitions take turns, except for those without a leader."""
+        if (now_s := time.monotonic()) >= self._keyless_until_s:
+            self._keyless_until_s = now_s + self._sticky_s
+            for _ in range(self.partition_count):
+                self._keyless = (self._keyless + 1) % self.partition_count
+                if self._producer.brokers.leader((self._topic, self._keyless)):
+                    break
+        return self._keyless

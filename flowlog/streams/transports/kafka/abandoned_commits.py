@@ -1,0 +1,40 @@
+"""Ends the transactions that hold an app's offsets, although no commit names their producer.
+
+A worker's first commit for a task tells the next owner whose transaction to end. If the worker dies
+within that commit, nobody can read the task's offsets until the transaction times out.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
+from flowlog.errors import ConfigError
+from flowlog.streams.ports import CommitRefusedError
+
+from .sender import PRODUCER_SUFFIX, end_transaction_of
+
+log: Final = logging.getLogger("flowlog.streams.commit")
+
+ABANDONED_MS: Final = 5_000
+"""A live worker adds its offsets last, so its transaction is seldom this old and has them."""
+_OFFSETS_TOPIC: Final = "__consumer_offsets"
+
+
+def end_abandoned_commits(cluster: Cluster, app: str) -> None:
+    """Call it when the offsets cannot be read. If this fails too, the timeout ends them."""
+    from flowlog.client.transactions import Filters, TransactionAdmin
+
+    try:
+        admin = TransactionAdmin(cluster)
+        old = admin.list_online(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
+        for name in [one.transactional_id for one in old]:
+            if re.fullmatch(re.escape(app) + PRODUCER_SUFFIX, name) and any(
+                topic == _OFFSETS_TOPIC for topic, _ in admin.describe(name).partitions
+            ):
+                end_transaction_of(cluster.settings, name)
+    except (ClientError, ConfigError, CommitRefusedError) as error:
+        log.info("%s: cannot look for abandoned commits: %s", app, error)

@@ -1,0 +1,118 @@
+"""What a worker's consumer does with new partitions and lost records, with either client."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.streams.ports import OFFSET_UNKNOWN, Committed, GroupListener, TopicPart
+from flowlog.streams.runtime.start_offsets import StartOffsets
+from flowlog.streams.topology.topology import Topology
+
+from .abandoned_commits import end_abandoned_commits
+from .group_protocol import GroupProtocol, is_waiting_for
+from .quota_ration import QuotaRation
+
+log: Final = logging.getLogger("flowlog.streams.group")
+
+COMMITTED_TIMEOUT_S: Final = 10.0
+RETRY_PAUSE_S: Final = 0.2
+POLL_INTERVAL_MS: Final = 300_000
+OFFSET_BEGINNING: Final = -2
+
+
+class ClusterInput:
+    """The base of a `GroupInput` on a Kafka cluster. Used by the task thread only."""
+
+    def __init__(
+        self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
+    ) -> None:
+        """`stop`: a broker that is away is waited for until this is set."""
+        self._topics = list(topology.source_topics())
+        self.is_assigned = not self._topics  # A pattern may match nothing yet.
+        self.is_incremental, self.assignor = protocol.is_incremental, protocol.assignor
+        interval_ms = cluster.settings.number("max.poll.interval.ms", POLL_INTERVAL_MS)
+        self.poll_interval_s = interval_ms / 1000
+        self._committed_timeout_s = COMMITTED_TIMEOUT_S
+        self.ration = QuotaRation()
+        """The sender that commits for this member adjusts it."""
+        self._stop = stop
+        self._group = topology.app
+        self._quick_cluster = cluster.quick()
+        self._starts = StartOffsets(topology)
+        self._listener: GroupListener
+
+    def is_group_waiting(self) -> bool:
+        return is_waiting_for(self._quick_cluster, self._group, self.member_id())
+
+    # What a client implements; see `GroupInput`
+
+    def member_id(self) -> str:
+        raise NotImplementedError
+
+    def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
+        raise NotImplementedError
+
+    def pause(self, parts: Collection[TopicPart]) -> None:
+        raise NotImplementedError
+
+    def resume(self, parts: Collection[TopicPart]) -> None:
+        raise NotImplementedError
+
+    def read_again(self, offsets: Mapping[TopicPart, int]) -> None:
+        raise NotImplementedError
+
+    def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
+        """Read these new partitions, from offsets as in `read_again`."""
+        raise NotImplementedError
+
+    # What it calls
+
+    def _take_partitions(self, new: Sequence[TopicPart]) -> None:
+        assigned = [*map(self._starts.usable, self._wait_for_committed(new))]
+        committed = {(one.topic, one.partition): one.offset for one in assigned}
+        waiting = set(self._listener.on_assigned(assigned))
+        self._start_fetching({part: committed.get(part, OFFSET_UNKNOWN) for part in new})
+        self.pause([part for part in new if part in waiting or part not in committed])
+        earlier = committed.keys() - set(new)
+        self.read_again({part: committed[part] for part in earlier})
+        self.resume(earlier - waiting)
+        self.is_assigned = True
+
+    def _start_offset(self, part: TopicPart, offset: int) -> int:
+        is_first = offset < 0 and self._starts.is_from_start(part[0])
+        return OFFSET_BEGINNING if is_first else offset
+
+    def _report_skipped(self, skipped: Mapping[TopicPart, int]) -> None:
+        """Log deleted records, unless another worker processed them while this one was frozen."""
+        committed = {}
+        with suppress(ClientError):
+            committed = {(p.topic, p.partition): p.offset for p in self.committed(skipped)}
+        for part, offset in skipped.items():
+            if committed.get(part, OFFSET_UNKNOWN) <= offset:
+                log.error(
+                    "%s-%d no longer has offset %d, which the app was to read next, so its results"
+                    " may lack records. Check the topic's retention",
+                    *part,
+                    offset,
+                )
+
+    def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
+        """The partitions to start and their committed offsets; retries while a broker is down.
+
+        Raises:
+            ClientError: it refuses, or the worker has to stop.
+        """
+        while True:
+            try:
+                return self.committed(self._listener.before_assigned(list(parts)))
+            except ClientError as error:
+                if not is_transient(error) or self._stop.wait(RETRY_PAUSE_S):
+                    raise
+                log.warning("cannot start the assigned partitions yet: %s", error)
+            end_abandoned_commits(self._quick_cluster, self._group)

@@ -1,0 +1,152 @@
+"""Which rows a topic would reject. The broker rejects a whole batch, and does not say for which row."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
+from flowlog.streams.errors import KeyMissingError, RecordTimeError, RecordTooLargeError
+from flowlog.streams.ports import SendError
+from flowlog.streams.runtime.results.outputs import OutRow, Refused
+
+log: Final = logging.getLogger("flowlog.streams.commit")
+
+_BATCH_BYTES: Final = 61
+_RECORD_BYTES: Final = 24  # lengths, offset delta and timestamp delta
+_HEADER_BYTES: Final = 6
+_SLACK_MAX: Final = 5_000
+_TIMES: Final = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
+NO_LIMIT: Final = 2**63 - 1
+_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "RECORD_TOO_LARGE", "INVALID_TIMESTAMP"}
+_INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
+"""What is reported instead if a batch has several invalid timestamps, and for a missing key."""
+
+
+class TopicLimits:
+    """A topic's limits on uncompressed record size and on timestamp distance from now, and its need for keys."""
+
+    def __init__(
+        self, topic: str, *, bytes_max: int, before_ms: int, after_ms: int, needs_key: bool = False
+    ) -> None:
+        self._needs_key = needs_key
+        self._bytes_max = bytes_max
+        self._topic = topic
+        self._before_ms = before_ms
+        self._after_ms = after_ms
+        self._slack = 0
+
+    @property
+    def batch_bytes(self) -> int:
+        """The maximum batch size."""
+        return max(1, self._bytes_max - self._slack)
+
+    @property
+    def is_tight(self) -> bool:
+        """Whether the margin is so wide that another rejection must have another reason."""
+        return self._slack > _SLACK_MAX
+
+    def problem(self, row: OutRow) -> Exception | None:
+        """Why the topic would reject the row; None if it would accept it."""
+        key, value, timestamp_ms, headers, _ = row
+        if key is None and self._needs_key:
+            return KeyMissingError(self._topic)
+        size_bytes = _BATCH_BYTES + _RECORD_BYTES + len(key or b"") + len(value or b"")
+        for name, content in headers or ():
+            size_bytes += _HEADER_BYTES + len(name.encode()) + len(content or b"")
+        if size_bytes > self.batch_bytes:
+            return RecordTooLargeError(self._topic, size_bytes, key)
+        ahead_ms = timestamp_ms - time.time_ns() // 1_000_000
+        if ahead_ms > self._after_ms - self._slack or -ahead_ms > self._before_ms - self._slack:
+            return RecordTimeError(self._topic, timestamp_ms)
+        return None
+
+    def tighten(self) -> None:
+        """Widen the safety margin after another rejection: sizes and clocks are approximate."""
+        self._slack = 2 * self._slack + 100
+
+
+def limits_of(cluster: Cluster, topic: str) -> TopicLimits:
+    """A topic's limits.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    found = {
+        setting.name: setting.value
+        for setting in describe_settings(cluster, ResourceKind.TOPIC, topic)
+        if setting.value is not None
+    }
+    before_ms, after_ms = (int(found.get(name, NO_LIMIT)) for name in _TIMES)
+    return TopicLimits(
+        topic,
+        bytes_max=int(found.get("max.message.bytes", NO_LIMIT)),
+        before_ms=before_ms,
+        after_ms=after_ms,
+        needs_key="compact" in found.get("cleanup.policy", ""),
+    )
+
+
+class KnownLimits:
+    """The limits of the topics that have rejected a sender's records. Others are not checked."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.refusing: set[str] = set()
+        """The topics that have rejected records since `learn`."""
+        self._cluster = cluster
+        self._limits: dict[str, TopicLimits] = {}
+
+    def __contains__(self, topic: str) -> bool:
+        return topic in self._limits
+
+    def get(self, topic: str) -> TopicLimits | None:
+        return self._limits.get(topic)
+
+    def batch_bytes(self, wanted_bytes: int, topic: str | None = None) -> int:
+        """The batch size for a topic, or for all."""
+        known = [one for name, one in self._limits.items() if topic in (None, name)]
+        return min([wanted_bytes, *(one.batch_bytes for one in known)])
+
+    def checked(
+        self, topic: str, rows: Sequence[OutRow], refused: list[Refused]
+    ) -> Sequence[OutRow]:
+        """The rows that the topic takes; the others go to `refused`."""
+        if (limits := self._limits.get(topic)) is None:
+            return rows
+        taken = []
+        for row in rows:
+            if (problem := limits.problem(row)) is None:
+                taken.append(row)
+            else:
+                refused.append((problem, row))
+        return taken
+
+    def note_refusal(self, topic: str, error_name: str) -> bool:
+        """Take the error for a batch; return whether a limit may be its reason."""
+        is_tight = topic in self._limits and self._limits[topic].is_tight
+        may_be_limit = error_name in _LIMITS or (error_name in _INVALID_BATCH and not is_tight)
+        if may_be_limit:
+            self.refusing.add(topic)
+        return may_be_limit
+
+    def learn(self) -> None:
+        """Look up the limits of the refusing topics. Raises `SendError` if the cluster hides them."""
+        for topic in list(self.refusing):
+            if topic in self._limits:
+                self._limits[topic].tighten()
+            else:
+                try:
+                    self._limits[topic] = limits_of(self._cluster, topic)
+                except ClientError as error:
+                    if not is_transient(error) and error.code != TOPIC_NOT_FOUND:
+                        raise SendError(
+                            f"{topic} refuses a record for its size, timestamp or missing key,"
+                            f" and its limits are unknown: {error}"
+                        ) from None
+                    log.warning("the limits of %s are not known yet: %s", topic, error)
+                    continue
+            self.refusing.discard(topic)

@@ -1,0 +1,185 @@
+"""A cluster in memory: topics, transactions and groups. Its time passes only when told to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from itertools import count
+from typing import Final
+
+from flowlog.client.errors import topic_not_found
+from flowlog.streams.partitioner import partition_of
+from flowlog.streams.ports import Committed, TopicPart
+from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
+from flowlog.streams.stored.versions import Versions
+from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.topology import Matches
+
+from .group import Group
+from .log import Log, Message, Transaction
+
+START_MS: Final = 1_767_225_600_000  # 2026-01-01T00:00:00Z
+TRANSACTION_TIMEOUT_S: Final = 60.0
+
+
+class VirtualClock:
+    """See `Clock`."""
+
+    def __init__(self, now_ms: int = START_MS) -> None:
+        self.now_s = 1_000.0
+        self._wall_offset_ms = now_ms - round(self.now_s * 1000)
+        self.on_sleep: Callable[[float], None] = self.advance
+        """A simulation runs the other workers meanwhile."""
+
+    def now_ms(self) -> int:
+        return self._wall_offset_ms + round(self.now_s * 1000)
+
+    def monotonic_s(self) -> float:
+        return self.now_s
+
+    def thread_time_s(self) -> float:
+        return 0.0
+
+    def sleep(self, duration_s: float) -> None:
+        self.on_sleep(duration_s)
+
+    def advance(self, duration_s: float) -> None:
+        """Move the time forward."""
+        self.now_s += duration_s
+
+
+@dataclass(slots=True)
+class Producer:
+    """What the cluster knows of a transactional id. A new epoch fences the earlier one's user."""
+
+    epoch: int = 0
+    transaction: Transaction | None = None
+
+
+class MemoryCluster:
+    """Shared by all workers of a test."""
+
+    def __init__(self, clock: VirtualClock | None = None, *, is_incremental: bool = True) -> None:
+        """`is_incremental`: groups use the consumer protocol; else the classic one."""
+        self.clock = clock or VirtualClock()
+        self.topics: dict[str, list[Log]] = {}
+        self.topic_ids: dict[str, str] = {}
+        self.producers: dict[str, Producer] = {}
+        self.versions: dict[str, Versions] = {}
+        self.matches: dict[str, Matches] = {}
+        self.definitions: dict[str, Definition] = {}
+        """Of all apps, by id."""
+        self.change_count = 0
+        """Grows with every write and commit."""
+        self._is_incremental = is_incremental
+        self._groups: dict[str, Group] = {}
+        self._numbers = count(1)
+        self._null_key_turn = 0
+
+    def new_id(self, kind: str) -> str:
+        """A name that is unique in this cluster, also in its first eight characters."""
+        return f"{next(self._numbers):08d}-{kind}"
+
+    # Topics
+
+    def create_topic(self, name: str, partitions: int) -> None:
+        """Create a topic, or replace it with an empty one."""
+        self.delete_topic(name)
+        self.topics[name] = [Log(name, number) for number in range(partitions)]
+        self.topic_ids[name] = self.new_id("topic")
+
+    def delete_topic(self, name: str) -> None:
+        """Delete a topic, if it exists, and the offsets that groups have for it."""
+        if self.topics.pop(name, None) is not None:
+            del self.topic_ids[name]
+            for group in self._groups.values():
+                group.offsets = {p: one for p, one in group.offsets.items() if p[0] != name}
+
+    def partition_counts(self) -> dict[str, int]:
+        """Of all topics."""
+        return {name: len(logs) for name, logs in self.topics.items()}
+
+    def log(self, topic: str, partition: int) -> Log:
+        """Raises ClientError if there is no such topic."""
+        if topic not in self.topics:
+            raise topic_not_found(topic, self.topics)
+        return self.topics[topic][partition]
+
+    def write(
+        self,
+        topic: str,
+        row: OutRow,
+        partition: int = BY_KEY,
+        transaction: Transaction | None = None,
+    ) -> Message:
+        """Append a record."""
+        if partition == BY_KEY and topic in self.topics:
+            partition = self._choose(row[0], len(self.topics[topic]))
+        self.change_count += 1
+        return Message(topic, partition, self.log(topic, partition).append(row, transaction), row)
+
+    def read(self, topic: str) -> list[Message]:
+        """A topic's committed records, by partition."""
+        return [message for log in self.topics[topic] for message in log.read()[0]]
+
+    def _choose(self, key: bytes | None, partition_count: int) -> int:
+        if key is not None:
+            return partition_of(key, partition_count)
+        self._null_key_turn += 1
+        return self._null_key_turn % partition_count
+
+    # Transactions
+
+    def fence(self, transactional_id: str) -> int:
+        """Abort the id's open transaction, and return its new epoch."""
+        producer = self.producers.setdefault(transactional_id, Producer())
+        self.end_transaction_of(producer, is_aborted=True)
+        producer.epoch += 1
+        return producer.epoch
+
+    def end_transaction_of(self, producer: Producer, *, is_aborted: bool) -> None:
+        """Commit or abort, if it has one open."""
+        if producer.transaction is not None:
+            self.end_transaction(producer.transaction, is_aborted=is_aborted)
+            producer.transaction = None
+
+    def end_transaction(self, transaction: Transaction, *, is_aborted: bool) -> None:
+        """Commit or abort."""
+        transaction.is_aborted = is_aborted
+        self.change_count += 1
+        for log in transaction.logs:
+            log.end(transaction)
+        if transaction.offsets and not is_aborted:
+            self.commit_offsets(transaction.group, transaction.offsets)
+
+    def holders_of(self, group: str, parts: Collection[TopicPart]) -> dict[str, Transaction]:
+        """By transactional id, the open transactions that have one of these offsets."""
+        return {
+            name: transaction
+            for name, producer in self.producers.items()
+            if (transaction := producer.transaction) is not None
+            and transaction.group == group
+            and any((one.topic, one.partition) in parts for one in transaction.offsets)
+        }
+
+    # Groups
+
+    def group(self, name: str) -> Group:
+        """The group of that name; a new one is empty."""
+        if name not in self._groups:
+            self._groups[name] = Group(self.clock.monotonic_s, is_incremental=self._is_incremental)
+        return self._groups[name]
+
+    def commit_offsets(self, group: str, offsets: Sequence[Committed]) -> None:
+        """Store a group's offsets."""
+        self.change_count += 1
+        self.group(group).offsets.update({(one.topic, one.partition): one for one in offsets})
+
+    def expire(self) -> None:
+        """End the transactions and memberships whose time is over."""
+        oldest_s = self.clock.now_s - TRANSACTION_TIMEOUT_S
+        for name, producer in self.producers.items():
+            if producer.transaction is not None and producer.transaction.started_s < oldest_s:
+                self.fence(name)
+        for group in self._groups.values():
+            group.expire()

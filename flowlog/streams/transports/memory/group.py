@@ -1,0 +1,139 @@
+"""A consumer group in memory, with the broker's assignors and either of Kafka's protocols.
+
+With the consumer protocol a partition moves once its owner has given it up. With the classic one all
+members give up everything, and get their new partitions when the last has done so.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final
+from uuid import UUID
+
+from flowlog.assignors.registry import ASSIGNORS
+from flowlog.assignors.spec import GroupSpec, MemberSpec, TopicSpec
+from flowlog.streams.ports import Committed, TopicPart
+
+SESSION_TIMEOUT_S: Final = 4.0
+
+
+@dataclass(slots=True, eq=False)
+class Member:
+    """One member.
+
+    topics: the partition counts of those that it reads.
+    together: see `GroupSpec`.
+    silent_since_s: since when its heartbeats are missing; inf while they arrive.
+    generation: with the classic protocol, the one that its partitions are from.
+    """
+
+    id: str
+    topics: Mapping[str, int]
+    together: tuple[frozenset[str], ...]
+    silent_since_s: Callable[[], float] = lambda: inf
+    polls_by_s: float = inf
+    owned: set[TopicPart] = field(default_factory=set)
+    target: set[TopicPart] = field(default_factory=set)
+    generation: int = 0
+    has_rejoined: bool = True
+
+
+class Group:
+    """The members and the offsets of one group."""
+
+    def __init__(self, now_s: Callable[[], float], *, is_incremental: bool) -> None:
+        self.is_incremental = is_incremental
+        self.assignor = "flowlog" if is_incremental else "range"
+        self.offsets: dict[TopicPart, Committed] = {}
+        self.members: dict[str, Member] = {}
+        self._now_s = now_s
+        self._generation = 0
+        self._is_rebalancing = False
+
+    @property
+    def is_stable(self) -> bool:
+        """Whether every member has what it should have."""
+        return not self._is_rebalancing and all(
+            member.owned == member.target and member.generation == self._generation
+            for member in self.members.values()
+        )
+
+    def join(self, member: Member) -> None:
+        """Add a member, or rebalance because its topics have changed."""
+        self.members[member.id] = member
+        self._rebalance()
+
+    def leave(self, member: Member) -> None:
+        """Remove a member; its partitions are free at once."""
+        if self.members.pop(member.id, None) is not None:
+            self._rebalance()
+
+    def expire(self) -> None:
+        """Remove the members that have been silent, or have not polled, for too long."""
+        now_s = self._now_s()
+        for member in list(self.members.values()):
+            if now_s > min(member.silent_since_s() + SESSION_TIMEOUT_S, member.polls_by_s):
+                self.leave(member)
+
+    def may_commit(self, member: Member) -> bool:
+        """Whether the group accepts offsets from this member."""
+        return member.id in self.members and member.generation == self._generation
+
+    def to_revoke(self, member: Member) -> list[TopicPart] | None:
+        """What the member has to give up now; then it calls `note_revoked`."""
+        if self.is_incremental:
+            return sorted(member.owned - member.target) or None
+        return sorted(member.owned) if self._is_rebalancing and not member.has_rejoined else None
+
+    def note_revoked(self, member: Member, parts: list[TopicPart]) -> None:
+        """The member has given up these partitions."""
+        member.owned.difference_update(parts)
+        member.has_rejoined = True
+        self._maybe_complete()
+
+    def take_assigned(self, member: Member) -> list[TopicPart] | None:
+        """The partitions that become the member's now. A classic group also assigns none."""
+        if self.is_incremental:
+            taken = {part for one in self.members.values() for part in one.owned}
+            parts = member.target - taken
+            member.owned |= parts
+            return sorted(parts) or None
+        if self._is_rebalancing or member.generation == self._generation:
+            return None
+        member.generation, member.has_rejoined = self._generation, False
+        member.owned = set(member.target)
+        return sorted(member.owned)
+
+    def _rebalance(self) -> None:
+        if self.is_incremental:
+            self._assign()
+        else:
+            self._is_rebalancing = True
+            self._maybe_complete()
+
+    def _maybe_complete(self) -> None:
+        if self._is_rebalancing and all(member.has_rejoined for member in self.members.values()):
+            self._is_rebalancing = False
+            self._generation += 1
+            self._assign()
+
+    def _assign(self) -> None:
+        members = self.members.values()
+        counts = {name: count for one in members for name, count in one.topics.items()}
+        ids = {name: UUID(int=number) for number, name in enumerate(sorted(counts))}
+        spec = GroupSpec(
+            {
+                one.id: MemberSpec(
+                    one.id,
+                    frozenset(ids[name] for name in one.topics),
+                    frozenset((ids[name], n) for name, n in one.target if name in ids),
+                )
+                for one in members
+            },
+            {ids[name]: TopicSpec(name, count) for name, count in counts.items()},
+            next((one.together for one in reversed(members)), ()),
+        )
+        for member_id, parts in (ASSIGNORS[self.assignor](spec) if members else {}).items():
+            self.members[member_id].target = {(spec.topics[at].name, n) for at, n in parts}

@@ -1,0 +1,107 @@
+"""A partition in memory, with open, committed and aborted transactions."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from flowlog.streams.ports import Committed
+from flowlog.streams.runtime.results.outputs import OutRow
+
+CREATE_TIME: Final = 1
+
+
+class Message:
+    """A record in a topic; the methods that a client's message has."""
+
+    __slots__ = ("_offset", "_partition", "_row", "_topic")
+
+    def __init__(self, topic: str, partition: int, offset: int, row: OutRow) -> None:
+        self._topic = topic
+        self._partition = partition
+        self._offset = offset
+        self._row = row
+
+    def topic(self) -> str:
+        return self._topic
+
+    def partition(self) -> int:
+        return self._partition
+
+    def offset(self) -> int:
+        return self._offset
+
+    def key(self) -> bytes | None:
+        return self._row[0]
+
+    def value(self) -> bytes | None:
+        return self._row[1]
+
+    def set_value(self, value: bytes) -> None:
+        self._row = (self._row[0], value, *self._row[2:])
+
+    def timestamp(self) -> tuple[int, int]:
+        return CREATE_TIME, self._row[2]
+
+    def headers(self) -> list[tuple[str, bytes | None]] | None:
+        return list(self._row[3]) if self._row[3] else None
+
+
+@dataclass(slots=True, eq=False)
+class Transaction:
+    """Rows in some logs, and offsets of one group."""
+
+    started_s: float
+    logs: dict[Log, None] = field(default_factory=dict)
+    group: str = ""
+    offsets: list[Committed] = field(default_factory=list)
+    is_aborted: bool = False
+
+
+class Log:
+    """As in Kafka, a transaction ends with a marker, which takes an offset."""
+
+    def __init__(self, topic: str, partition: int) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.start_offset = 0
+        self._entries: list[tuple[OutRow, Transaction | None] | None] = []
+        self._open: dict[Transaction, int] = {}
+        """The first offset of each open transaction, oldest first."""
+
+    @property
+    def end_offset(self) -> int:
+        """The high watermark."""
+        return len(self._entries)
+
+    @property
+    def stable_offset(self) -> int:
+        """Where a reader of committed records stops."""
+        return next(iter(self._open.values())) if self._open else len(self._entries)
+
+    def append(self, row: OutRow, transaction: Transaction | None = None) -> int:
+        """Return the row's offset."""
+        offset = len(self._entries)
+        if transaction is not None and transaction not in self._open:
+            self._open[transaction] = offset
+            transaction.logs[self] = None
+        self._entries.append(((*row[:4], None), transaction))
+        return offset
+
+    def end(self, transaction: Transaction) -> None:
+        """Write a transaction's marker."""
+        del self._open[transaction]
+        self._entries.append(None)
+
+    def read(self, offset: int = 0, limit: int = 2**31) -> tuple[list[Message], int]:
+        """At most `limit` committed records from an offset on, and the offset to read next."""
+        messages: list[Message] = []
+        offset, stable_offset = max(offset, self.start_offset), self.stable_offset
+        while offset < stable_offset:
+            entry = self._entries[offset]
+            if entry is not None and (entry[1] is None or not entry[1].is_aborted):
+                if len(messages) == limit:
+                    break
+                messages.append(Message(self.topic, self.partition, offset, entry[0]))
+            offset += 1
+        return messages, offset

@@ -1,0 +1,126 @@
+"""Workers that see the matching topics at different moments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import flowlog as fl
+from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError
+from flowlog.client.topics import TopicIdentity
+from flowlog.streams.control import matches
+from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.matches import MatchWatch, with_current_matches
+from flowlog.streams.control.start_checks import doubts
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.topology import Match
+from flowlog.streams.transports.kafka.sender import CommitRefusedError
+
+
+class FakeCluster:
+    """Topics, and the log of matches."""
+
+    def __init__(self) -> None:
+        self.topics = {"c-us": TopicIdentity("us", 1)}
+        self.log: list[Any] = []
+        self.error: ClientError | None = None
+        self.watches: list[MatchWatch] = []
+
+    def topic_names(self) -> list[str]:
+        if self.error is not None:
+            raise self.error
+        return [*self.topics, *(["app.matches"] if self.log else [])]
+
+    def describe(self, names: set[str]) -> dict[str, TopicIdentity]:
+        return {name: self.topics[name] for name in names if name in self.topics}
+
+    def append(self, topic: str, value: bytes) -> None:
+        self.log.append(SimpleNamespace(value=value, offset=len(self.log)))
+
+    def watch(self: Any, pattern: str = "c-.*") -> MatchWatch:
+        app = fl.App("app")
+        app.topics_matching(pattern, value=int).to("out")
+        self.watches.append(watch := MatchWatch(self, app.topology()))
+        watch.start()
+        return watch
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
+    for name, value in {
+        "describe_topics": FakeCluster.describe,
+        "append_to_log": FakeCluster.append,
+        "read_log": lambda fake, _, offset: fake.log[offset:],
+        "end_offsets": lambda fake, parts: dict.fromkeys(parts, len(fake.log)),
+        "RECHECK_AFTER_S": 0,
+        "WATCH_S": 3_600,
+    }.items():
+        monkeypatch.setattr(matches, name, value)
+    yield (fake := FakeCluster())
+    for watch in fake.watches:
+        watch.close()
+
+
+def test_a_later_worker_gives_partitions_the_same_places(cluster: FakeCluster) -> None:
+    first = cluster.watch()
+    cluster.topics["c-eu"] = TopicIdentity("eu", 1)
+    expected = Match("c-us", "us", 0), Match("c-eu", "eu", 0)
+    assert cluster.watch().start().matches == expected
+    assert first.refresh()
+    first.check_commit()
+    assert first.start().matches == expected
+    assert not first.refresh()
+
+
+def test_no_task_starts_before_its_worker_knows_all_writers(cluster: FakeCluster) -> None:
+    watch = cluster.watch()
+    assert watch.startable([("c-us", 0), ("c-us", 1), ("named", 1)]) == [("c-us", 0), ("named", 1)]
+    cluster.topics["c-us"] = TopicIdentity("us", 2)
+    assert watch.startable([("c-us", 0), ("named", 1)]) == []
+
+
+@pytest.mark.parametrize("now", [{}, {"c-us": TopicIdentity("new", 1)}], ids=["gone", "anew"])
+def test_offsets_of_a_deleted_topic_are_not_committed(cluster: FakeCluster, now: Any) -> None:
+    watch = cluster.watch()
+    cluster.topics = now
+    assert watch.refresh()
+    with pytest.raises(CommitRefusedError):
+        watch.check_commit()
+    assert watch.start().source_topics() == tuple(now)
+    watch.check_commit()
+
+
+def test_workers_with_different_patterns_do_not_undo_each_other(cluster: FakeCluster) -> None:
+    cluster.topics["d-us"] = TopicIdentity("d", 1)
+    old, new = cluster.watch(), cluster.watch("d-.*")
+    assert old.start().source_topics() == ("c-us",)
+    assert (old.refresh(), new.refresh(), len(cluster.log)) == (False, False, 2)
+
+
+def test_a_deleted_log_is_written_again(cluster: FakeCluster) -> None:
+    watch = cluster.watch()
+    cluster.log.clear()
+    assert (watch.refresh(), len(cluster.log)) == (False, 1)
+
+
+def test_only_an_error_that_will_not_pass_stops_the_tasks(cluster: FakeCluster) -> None:
+    watch = cluster.watch()
+    cluster.error = ClientError("no response", code=TIMED_OUT)
+    assert not watch.refresh()
+    cluster.error = ClientError("denied", code=NOT_ALLOWED)
+    assert watch.refresh()
+    with pytest.raises(ClientError):
+        watch.start()
+
+
+def test_commands_and_start_checks_know_the_matching_topics(cluster: Any) -> None:
+    app = fl.App("app")
+    app.topics_matching("c-.*", value=int).repartition(name="by-key").count(name="counts")
+    topology = with_current_matches(cluster, app.topology())
+    inventory = Inventory("app", {("c-us", 0): TaskPosition()}, {"c-us": 1}, (), ())
+    [doubt] = doubts(topology, inventory)
+    assert doubt.startswith("counts is new, and lacks the records of c-us")
+    assert cluster.log == []

@@ -1,0 +1,175 @@
+"""A worker's HTTP server, over the tables of `app.test()`, and `flowlog state` against it."""
+
+import csv
+import io
+import json
+from contextlib import contextmanager
+from http.client import HTTPConnection
+from types import SimpleNamespace
+
+import pytest
+
+import flowlog as fl
+from flowlog.cli.main import main
+from flowlog.client.resolving import resolve_settings
+from flowlog.streams.runtime.serving import http_routes
+from flowlog.streams.runtime.serving.http_server import HttpServer
+from flowlog.web.guard import URL_BYTES_MAX
+from flowlog.web.server import ALLOW_HOSTS
+
+
+@contextmanager
+def serving():
+    app = fl.App("shop")
+    clicks = app.topic("clicks", value=list[int])
+    clicks.to_table(name="last")
+    clicks.count(name="n", window=fl.tumbling(10, retention=30))
+    app.table("seats", key=tuple[int, int], value=int)
+    with app.test() as t:
+        for key, at in [("a", 15), ("a", 195), ("a", 205), ("b,c", 205)]:
+            t.send(clicks, [1, at], key=key, timestamp=at)
+        box = t._worker
+        box.tables.answer = None
+        worker = SimpleNamespace(
+            topology=box.topology,
+            connectors=SimpleNamespace(endpoints=()),
+            running=box.running,
+            now_ms=box.now_ms,
+            partition_count=box.partition_count,
+            query_refusal_reason=lambda: None,
+        )
+        server = HttpServer(worker, box.tables, "127.0.0.1:0", resolve_settings())
+        try:
+            yield server.start()
+        finally:
+            server.stop()
+
+
+@pytest.fixture(scope="module")
+def http():
+    with serving() as address:
+        yield address
+
+
+def request(address, path, *, host=None, body=None):
+    connection = HTTPConnection(address, timeout=60)
+    try:
+        connection.request("POST" if body else "GET", path, body, {"Host": host or address})
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+    finally:
+        connection.close()
+
+
+def table(address, path):
+    status, text = request(address, f"/v1/tables/{path}")
+    assert status == 200, text
+    return json.loads(text)
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [
+        *[(host, 200) for host in ("localhost", "LOCALHOST.:80", "a.localhost", "[::1]:80")],
+        *[(host, 403) for host in ("other.example", "127.0.0.1.example:80", "localhost.example")],
+    ],
+)
+def test_a_foreign_name_is_refused(http, host, status):
+    assert request(http, "/v1/tables/last", host=host)[0] == status
+
+
+@pytest.mark.parametrize(("allowed", "status"), [("a.example, Other.example", 403), ("*", 200)])
+def test_names_can_be_allowed(monkeypatch, allowed, status):
+    monkeypatch.setenv(ALLOW_HOSTS, allowed)
+    with serving() as address:
+        assert request(address, "/v1/tables", host="other.example:80")[0] == 200
+        assert request(address, "/v1/tables")[0] == 200
+        assert request(address, "/v1/tables", host="third.example")[0] == status
+
+
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        pytest.param("seats/" + "[" * 100_000, "nested more than 100", id="deep key"),
+        pytest.param("last/" + "k" * URL_BYTES_MAX, "the limit is", id="long key"),
+        pytest.param("last?limit=" + "9" * 5000, "not a number", id="long number"),
+        pytest.param("last?" + "x&" * 101, "more than 100 parameters", id="many parameters"),
+        ("n?sinse=-1h", "no such parameter"),
+        ("n?until=1767225600", "add 000 to seconds"),
+        ("n?since=20261201000000", "may be a date"),
+        ("n?since=%FF", "is not a time"),
+    ],
+)
+def test_bad_input_gets_a_clear_400(http, path, message):
+    status, text = request(http, f"/v1/tables/{path}")
+    assert (status, message in text) == (400, True), text
+
+
+def test_a_forwarded_query_has_limits(http, monkeypatch):
+    deep = b"\x81\xa1x" + b"\x91" * 2_000_000  # Python 3.14 goes as deep as the stack allows.
+    assert request(http, "/v1/partitions", body=deep) == (400, "the request is nested too deeply")
+    monkeypatch.setattr(http_routes, "BODY_BYTES_MAX", 10)
+    assert request(http, "/v1/partitions", body=b"x" * 11)[1].endswith("longer than 10 bytes")
+
+
+def test_any_limit_is_accepted_and_next_leads_to_the_rest(http, monkeypatch):
+    monkeypatch.setattr(http_routes, "LIMIT_MAX", 1)
+    keys, after = [], table(http, "last?limit=0")["next"]
+    while after:
+        answer = table(http, f"last?limit=20000&after={after}")
+        keys.append([entry["key"] for entry in answer["entries"]])
+        after = answer["next"]
+    assert keys == [["a"], ["b,c"]]
+
+
+@pytest.mark.parametrize("query", ["since=-1h", "_=123"])
+def test_a_parameter_without_effect_is_named(http, query):
+    answer = table(http, f"last/a?{query}")
+    assert answer["value"] == [1, 205]
+    assert "ignored" in answer["warnings"][0]
+
+
+@pytest.mark.parametrize("path", ["n", "n/a"])
+def test_an_answer_says_what_is_past_the_retention(http, path):
+    assert "warnings" not in table(http, path)
+    assert table(http, f"{path}?since=10")["complete_since"] == 180
+    assert request(http, f"/v1/tables/{path}?since=10&until=20")[0] == 410
+
+
+def test_a_local_scan_names_its_partitions(http):
+    answer = table(http, "last?local=true")
+    assert (answer["partitions"], answer["partition_count"]) == ([0], 1)
+
+
+@pytest.fixture
+def state(http, capsys):
+    def run(*arguments):
+        return (main(["state", *arguments, "--http", http]), *capsys.readouterr())
+
+    return run
+
+
+def csv_of(result, *columns):
+    assert result[0] == 0, result
+    return [[row[name] for name in columns] for row in csv.DictReader(io.StringIO(result[1]))]
+
+
+def test_every_state_command_prints_csv(state):
+    rows = csv_of(state("scan", "last", "-o", "csv"), "key", "value")
+    assert [(key, json.loads(value)) for key, value in rows] == [("a", [1, 205]), ("b,c", [1, 205])]
+    assert csv_of(state("get", "last", "a", "-o", "csv"), "key", "timestamp") == [["a", "205"]]
+    assert ["last"] in csv_of(state("-b", "unused:1", "stores", "-o", "csv"), "name")
+    assert state("scan", "last", "--prefix", "z", "-o", "csv")[1].split() == ["key,value"]
+
+
+def test_state_get_prints_the_windows_of_all_pages(state, monkeypatch):
+    monkeypatch.setattr(http_routes, "LIMIT_MAX", 1)
+    assert csv_of(state("get", "n", "a", "-o", "csv"), "start") == [["190"], ["200"]]
+
+
+@pytest.mark.parametrize("command", [("get", "n", "a"), ("scan", "n")])
+def test_state_says_what_is_past_the_retention(state, command):
+    code, _, errors = state(*command, "--since", "10")
+    assert (code, "may be incomplete" in errors) == (0, True)
+    code, out, errors = state(*command, "--since", "10", "--until", "20")
+    assert (code != 0, out, "WINDOWS_EXPIRED" in errors) == (True, "", True)

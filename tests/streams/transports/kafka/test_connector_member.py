@@ -1,0 +1,90 @@
+"""A connector's member leaves no rebalance callback for its consumer's `close`, where one can hang."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import confluent_kafka
+import pytest
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
+from flowlog.client.groups import describe_group
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.connectors import member as connector_member
+from flowlog.streams.runtime.connectors.member import ConnectorMember
+from tests.e2e.waiting import wait_until
+
+
+@pytest.fixture(autouse=True)
+def _long_wait(monkeypatch):
+    monkeypatch.setattr(connector_member, "LEAVE_WAIT_S", 60.0, raising=False)
+
+
+def state_of(cluster, group):
+    try:
+        return describe_group(cluster, group).state
+    except ClientError as error:
+        if error.code != "GROUP_NOT_FOUND":
+            raise
+        return "empty"
+
+
+def test_an_assignment_that_waits_is_handled_before_the_close(
+    flowlog_broker, flowlog_topic, monkeypatch
+):
+    counts = []
+
+    class Consumer(confluent_kafka.Consumer):
+        def close(self):
+            counts.append(member.rebalance_count)
+            super().close()
+
+    monkeypatch.setattr(confluent_kafka, "Consumer", Consumer)
+    settings = ClientSettings(flowlog_broker.bootstrap, properties={"session.timeout.ms": "300000"})
+    topic, cluster = flowlog_topic(), Cluster(settings)
+    member = ConnectorMember(settings, f"{topic}-group", topic, "client")
+    try:
+        wait_until(lambda: state_of(cluster, f"{topic}-group") == "stable", what="assigned")
+    finally:
+        member.close()
+    assert counts == [2], "it is assigned and revoked"
+    assert member.rebalance_count == 2
+    wait_until(lambda: state_of(cluster, f"{topic}-group") == "empty", what="left")
+
+
+@pytest.fixture
+def client(monkeypatch):
+    client = Mock()
+    monkeypatch.setattr(confluent_kafka, "Consumer", lambda _: client)
+    return client
+
+
+def faked_member():
+    return ConnectorMember(ClientSettings("127.0.0.1:1"), "group", "topic", "client")
+
+
+def test_a_join_that_is_under_way_is_waited_for(client):
+    client.memberid.side_effect = lambda: "id" if client.consume.call_count < 5 else ""
+    faked_member().close()
+    assert client.consume.call_count >= 5
+
+
+def test_a_member_that_the_group_has_dropped_handles_all_its_callbacks(client):
+    member, waiting = faked_member(), ["on_revoke", "on_assign"]
+
+    def consume(*_):
+        if waiting:
+            client.subscribe.call_args.kwargs[waiting.pop()](client, [])
+
+    client.memberid.return_value, client.consume = "", consume
+    member.close()
+    assert not waiting
+
+
+@pytest.mark.parametrize("error", [None, confluent_kafka.KafkaException()])
+def test_a_member_that_cannot_leave_is_closed_all_the_same(client, monkeypatch, error):
+    monkeypatch.setattr(connector_member, "LEAVE_WAIT_S", 0.01)
+    client.memberid.return_value, client.unsubscribe.side_effect = "id", error
+    faked_member().close()
+    client.close.assert_called_once()
