@@ -55,8 +55,6 @@ def rebuild_command(
     one takes over output and queries, the old workers stop, and their state is deleted.
     """
     from flowlog.streams.control.rebuild import Rebuild
-    from flowlog.streams.topology.nodes import FoldNode, StatefulNode
-    from flowlog.streams.windows.kinds import SessionWindow
 
     parse_http(http)
     if ":" not in app and not app.endswith(".py"):
@@ -85,20 +83,8 @@ def rebuild_command(
             " records that are there before the switch"
         )
     for _, step in loaded.topology().stores():
-        if isinstance(step, StatefulNode) and step.timers:
-            chosen.note(
-                f"{step.name} has timers: if their times have changed, those pending at the switch"
-                " are written twice or never. Reset the app in that case"
-            )
-        elif (
-            isinstance(step, FoldNode)
-            and step.emits_on_close
-            and isinstance(step.window, SessionWindow)
-        ):
-            chosen.note(
-                f"{step.name} has sessions: if other records reach it now, or their keys have changed, those"
-                " open at the switch are written twice or never. Reset the app in that case"
-            )
+        if step.rebuild_warning:
+            chosen.note(f"{step.name} {step.rebuild_warning}. Reset the app in that case")
     for sink in loaded.topology().connectors:
         if sink.kind == "sink" and sink.is_table:
             chosen.note(

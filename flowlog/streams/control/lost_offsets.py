@@ -23,7 +23,7 @@ from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.definition import define
-from flowlog.streams.topology.nodes import Node, StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.transports.kafka.ranges import read_ranges
 
@@ -100,15 +100,13 @@ def recover_offsets(
 
 def may_resume(sub_topology: SubTopology) -> bool:
     """Whether the records after its tables' last change have reached no table of another task."""
-    tables = [node for node in sub_topology.stores if not isinstance(node, TableSourceNode)]
+    tables = [node for node in sub_topology.stores if not node.mirrors_topic]
     has_state = tables or (sub_topology.stores and len(sub_topology.sources) == 1)
     return bool(has_state) and all(_follows_store(one.node) for one in sub_topology.writes)
 
 
 def _follows_store(node: Node) -> bool:
-    return isinstance(node, StoreNode) or (
-        bool(node.parents) and all(map(_follows_store, node.parents))
-    )
+    return node.has_store or (bool(node.parents) and all(map(_follows_store, node.parents)))
 
 
 def _positions(

@@ -24,7 +24,7 @@ from flowlog.client.offsets import (
 )
 from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import offsets_moved
-from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
 
 from .inventory import Inventory, kind_of, members_of
@@ -106,7 +106,7 @@ def counted_again(
         filled: the changelogs that are not empty.
     """
     for sub_topology in topology.sub_topologies:
-        if not all(isinstance(node, TableSourceNode) for node in sub_topology.stores):
+        if not all(node.mirrors_topic for node in sub_topology.stores):
             continue  # A topic's table records offsets only when that topic has changed.
         tables = [
             node.name
@@ -211,7 +211,7 @@ def report_expired_deletes(cluster: Cluster, topology: Topology, inventory: Inve
     """Log the tables whose topics may have dropped deletes while the app was down."""
     last_ms = max((position.at_ms for position in inventory.positions.values()), default=0)
     down_ms = time.time_ns() // 1_000_000 - last_ms
-    tables = {node.name for _, node in topology.stores() if isinstance(node, TableSourceNode)}
+    tables = topology.table_topics()
     for topic in sorted(tables & inventory.tables & inventory.partition_counts.keys()):
         if not last_ms or down_ms < _deletes_kept_ms(cluster, topic):
             continue

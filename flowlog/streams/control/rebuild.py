@@ -39,7 +39,6 @@ from flowlog.streams.topology.names import (
     reset_topic,
 )
 from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
-from flowlog.streams.topology.nodes.cron import CronNode
 from flowlog.streams.topology.topology import Topology
 
 from .definition_log import read_definitions
@@ -253,7 +252,7 @@ class Rebuild:
         self._state_dir = state_dir
         self._report = report
         self.app, self.version = name_and_version(topology.app)
-        self._clocks = [node.name for _, node in topology.stores() if isinstance(node, CronNode)]
+        self._clocks = [node.name for _, node in topology.stores() if node.is_clock]
         self._log = VersionLog(cluster, self.app)
         self._name = uuid4().hex
         self._disagreement_count = 0

@@ -24,7 +24,6 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.topology.names import reset_topic
-from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.kafka.sender import end_transaction_of
 
@@ -148,7 +147,7 @@ def _whole_topics(topology: Topology | None) -> set[str]:
     """The topics of tables and aggregates: those need every record, however old."""
     if topology is None:
         return set()
-    tables = {node.topic.name for _, node in topology.stores() if isinstance(node, TableSourceNode)}
+    tables = topology.table_topics()
     return tables.union(*topology.aggregate_topics())
 
 

@@ -18,10 +18,7 @@ from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import changelog_topic, definition_topic
 from flowlog.streams.topology.nodes import (
-    StateMapNode,
     StoreNode,
-    StreamJoinNode,
-    TableSourceNode,
     source_topics,
 )
 from flowlog.streams.topology.topology import Topology, internal_partition_counts
@@ -187,8 +184,7 @@ def _renamed(
     ]
     if not new or not left:
         return None
-    is_map = any(isinstance(n, StateMapNode) and n.name == new[0] for _, n in topology.stores())
-    keep = "the old name of the step and its parameter" if is_map else f'name="{left[0]}"'
+    keep = next(n.rename_advice for _, n in topology.stores() if n.name == new[0]).format(left[0])
     return StateError(
         f"table {new[0]} is new and the state of table {left[0]} would be left behind",
         code="STORE_RENAMED",
@@ -234,18 +230,10 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 try_command=f"flowlog app reset {topology.app}",
             )
     for node, topic in _new_on_consumed_topics(topology, inventory):
-        if isinstance(node, TableSourceNode):
+        if refusal := node.refusal_as_new(topic):
             yield StateError(
-                f"table {topic} is new, and would lack the records that the app has read as a stream",
-                code="TABLE_ADDED",
-                hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
-                try_command=f"flowlog app reset {topology.app}",
-            )
-        if type(node) is StreamJoinNode and node.how != "inner":
-            yield StateError(
-                f"{node.name} is new, and would report records as unmatched because the app has"
-                f" already read their matches in {topic}",
-                code="JOIN_ADDED",
+                refusal[1],
+                code=refusal[0],
                 hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
                 try_command=f"flowlog app reset {topology.app}",
             )

@@ -15,7 +15,6 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, WRONG_CLUSTER, ClientError
 from flowlog.client.topics import id_of, ids_differ, request_descriptions, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.refusals import replaced
-from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import InternalTopic, Topology
 
 from .creating import ESSENTIAL, create, warn_of_single_replicas
@@ -95,7 +94,7 @@ def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:
     streams: set[str] = set()
     for sub_topology in topology.sub_topologies:
         for source in sub_topology.sources:
-            is_table = isinstance(source.node, TableSourceNode)
+            is_table = source.node.mirrors_topic
             (tables if is_table else streams).add(source.topic.name)
     return tables, streams
 

@@ -30,7 +30,7 @@ from flowlog.streams.stored.first_format import (
 )
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import FoldNode, TableKeyNode, TableSourceNode
+from flowlog.streams.topology.nodes import FoldNode, TableKeyNode
 from flowlog.streams.topology.table_rows import change_serde
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.kafka.ranges import read_ranges
@@ -117,7 +117,7 @@ class _Migration:
         self._counts = {
             name: len(one.partitions) for name, one in cluster.metadata().topics.items()
         }
-        self._tables = {n.name for _, n in topology.stores() if isinstance(n, TableSourceNode)}
+        self._tables = topology.table_topics()
         self._readers = {topic: one for one in topology.sub_topologies for topic in one.topics}
         self._repartitions = [p for p in commits if kind_of(self._app, p.topic) == "repartition"]
         self._offsets = {part: commit.offset for part, commit in commits.items()}

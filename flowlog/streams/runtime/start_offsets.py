@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from flowlog.streams.ports import OFFSET_UNKNOWN, Committed
 from flowlog.streams.stored.positions import decode_position
-from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
 
@@ -14,12 +13,7 @@ class StartOffsets:
     """The rules that every `GroupInput` follows."""
 
     def __init__(self, topology: Topology) -> None:
-        self._tables = {
-            source.topic.name
-            for sub_topology in topology.sub_topologies
-            for source in sub_topology.sources
-            if isinstance(source.node, TableSourceNode)
-        }
+        self._tables = topology.table_topics()
         self._from_start = {*self._tables, *topology.matched_counts()}
 
     def usable(self, entry: Committed) -> Committed:

@@ -11,7 +11,6 @@ from flowlog.streams.ports import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
-from flowlog.streams.topology.nodes import FrameNode
 
 from .backfiller import Backfiller
 from .committer import REDONE, Committer
@@ -29,7 +28,6 @@ DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
-FRAME_POLL_RECORDS: Final = 32_000  # a call with a frame costs as much as 1,000 records
 WORK_S: Final = 0.5  # processing time between polls
 TABLE_AWAY_MAX_S: Final = 120.0
 
@@ -65,10 +63,9 @@ class TaskLoop:
         self._replays = replays
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
-        self._poll_records = JOIN_POLL_RECORDS if has_joins else POLL_RECORDS
         stages = (one for part in links.topics.topology.sub_topologies for one in part.stages)
-        if any(isinstance(stage.node, FrameNode) for stage in stages):
-            self._poll_records = FRAME_POLL_RECORDS
+        wanted = [stage.node.poll_records for stage in stages]
+        self._poll_records = max([JOIN_POLL_RECORDS if has_joins else POLL_RECORDS, *wanted])
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
         self._next_turn: Task | None = None
         self._has_more_work = False

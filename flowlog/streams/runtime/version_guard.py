@@ -24,7 +24,6 @@ from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import VersionRole, Versions, role_of
 from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
-from flowlog.streams.topology.nodes.cron import CronNode
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 log: Final = logging.getLogger("flowlog.streams.versions")
@@ -365,8 +364,7 @@ def wall_clock_steps(topology: Topology) -> list[str]:
     return [
         node.name
         for sub_topology, node in topology.stores()
-        if (node.idle_close_ms is not None or node.has_wall_timers)
-        and not (isinstance(node, CronNode) and _is_alone(sub_topology))
+        if node.uses_wall_clock and not (node.is_clock and _is_alone(sub_topology))
     ]
 
 

@@ -8,13 +8,14 @@ from typing import Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.progress.input_plan import InputKind, InputPlan
 from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic, WrittenTopic
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 
 from .delays import holders, is_awaited, reaches
 from .loops import inputs_behind, loops_fed
-from .nodes import Node, StatefulNode
+from .nodes import Node, StatefulNode, TableSourceNode
 from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -147,3 +148,20 @@ def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, s
                 endless = (one.name for one in steps if not one.idle_close_ms)
                 found[written.topic.name] = min(endless, default="")
     return found
+
+
+def plan_input(topology: Topology, source: Source) -> InputPlan:
+    """How a task orders the records of one of its topics."""
+    node, topic = source.node, source.topic
+    kind: InputKind = "plain"
+    if node.owner is not None:
+        has_commands = any(topic.name == one.commands for one in topology.aggregate_topics())
+        kind = "commands" if has_commands else "events"
+    elif node.mirrors_topic and not source.moves_time:
+        kind = "timeless table"
+    elif source.is_looked_up and not node.mirrors_topic and not source.is_repartition:
+        kind = "folded"
+    is_plain_table = isinstance(node, TableSourceNode) and not node.as_of_joins
+    timestamp_of = None if is_plain_table else topic.timestamp_of
+    is_table = node.mirrors_topic or source.is_looked_up
+    return InputPlan(topic.name, kind, topic.value_serde.decode, timestamp_of, is_table)

@@ -9,23 +9,10 @@ from flowlog.streams.serdes.serde import Serde
 
 from .code_writer import Cursor
 from .fuse import Fuser
-from .nodes import FilterNode, FoldNode, FrameNode, KeyNode, MapNode, Node, SourceNode, StatefulNode
+from .nodes import MapNode, Node, SourceNode
 from .rekeying import leads_to_state
 from .segment import Segment
 from .topology import SubTopology, Topology
-
-
-def role_of(step: Node) -> str:
-    """See `StepInput.role`."""
-    roles = {KeyNode: "key", FilterNode: "filter", SourceNode: "source"}
-    return roles.get(type(step), "")
-
-
-def takes_replays(step: Node) -> bool:
-    """Whether a record that failed here has left no trace, and does not stand for a table's row."""
-    if isinstance(step, KeyNode | MapNode | FilterNode | FrameNode):
-        return True
-    return isinstance(step, FoldNode | StatefulNode) and not step.parents[0].carries_rows
 
 
 def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple[Node, bool]]:

@@ -252,10 +252,14 @@ class Topology:
             source.topic.name
             for sub in self.sub_topologies
             for source in sub.sources
-            if isinstance(source.node, SourceNode)
+            if source.node.decodes_stream
             and not source.is_repartition
             and source.node.owner is None
         }
+
+    def table_topics(self) -> set[str]:
+        """The topics that its tasks read as tables."""
+        return {node.name for _, node in self.stores() if node.mirrors_topic}
 
     def aggregate_topics(self) -> list[AggregateTopics]:
         """The topics of each of its aggregates."""

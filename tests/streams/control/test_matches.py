@@ -15,9 +15,9 @@ from flowlog.streams.control import matches
 from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.control.matches import MatchWatch, with_current_matches
 from flowlog.streams.control.start_checks import doubts
+from flowlog.streams.ports import CommitRefusedError
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import Match
-from flowlog.streams.transports.kafka.sender import CommitRefusedError
 
 
 class FakeCluster:

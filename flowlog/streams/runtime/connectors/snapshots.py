@@ -17,7 +17,6 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
 from flowlog.streams.topology.connectors import DeclaredSource
-from flowlog.streams.topology.nodes.sources import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
 from .positions import prepare_positions
@@ -45,9 +44,7 @@ def _sources_of_tables(topology: Topology) -> list[DeclaredSource]:
     topics = {table.topic.name for table in topology.global_tables}
     for part in topology.sub_topologies:
         topics |= {
-            one.topic.name
-            for one in part.sources
-            if one.is_looked_up or isinstance(one.node, TableSourceNode)
+            one.topic.name for one in part.sources if one.is_looked_up or one.node.mirrors_topic
         }
     sources = (one for one in topology.connectors if isinstance(one, DeclaredSource))
     return [one for one in sources if one.info.has_snapshot and one.name in topics]

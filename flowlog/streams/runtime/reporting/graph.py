@@ -15,12 +15,9 @@ from flowlog.streams.activity.report import (
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import (
-    JoinInputNode,
     MapNode,
     Node,
-    SinkNode,
-    SourceNode,
-    TableSourceNode,
+    source_topics,
 )
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.replay import routes
@@ -34,10 +31,10 @@ def graph_of(topology: Topology) -> Graph:
     edges: dict[Edge, None] = {}
     for sub in topology.sub_topologies:
         for node in _in_order(sub):
-            if isinstance(node, SinkNode | JoinInputNode):
+            if node.written_topic is not None or node.is_side:
                 continue
             edges.update(dict.fromkeys(_edges(topology.app, sub, node)))
-            if not (isinstance(node, SourceNode) or node.is_by):
+            if not (node.decodes_stream or node.is_by):
                 places = node.concurrency if isinstance(node, MapNode) and node.buffers else 0
                 step = GraphStep(_id_of(node), node.name, node.kind, sub.number, places)
                 steps.setdefault(node.name, step)
@@ -65,11 +62,11 @@ def _in_order(sub: SubTopology) -> list[Node]:
 
 
 def _id_of(node: Node) -> str:
-    if isinstance(node, JoinInputNode):
+    if node.is_side:
         return _id_of(node.children[0])
-    return (
-        _topic(node.topic.name) if isinstance(node, SourceNode | SinkNode) else f"step:{node.name}"
-    )
+    if node.written_topic is not None:
+        return _topic(node.written_topic.name)
+    return _topic(*source_topics(node)) if node.decodes_stream else f"step:{node.name}"
 
 
 def _topic(name: str) -> str:
@@ -79,8 +76,8 @@ def _topic(name: str) -> str:
 def _edges(app: str, sub: SubTopology, node: Node) -> Iterator[Edge]:
     """What a step reads beside its records, and where its records go."""
     own = _id_of(node)
-    if isinstance(node, TableSourceNode):
-        yield Edge(_topic(node.topic.name), own)
+    if node.mirrors_topic:
+        yield Edge(_topic(node.name), own)
     yield from (Edge(_id_of(table), own, is_lookup=True) for table in node.tables_read)
     if isinstance(node, MapNode) and node.global_table is not None:
         yield Edge(_topic(node.global_table.topic.name), own, is_lookup=True)

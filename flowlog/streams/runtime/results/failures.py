@@ -31,7 +31,7 @@ from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import dlq_topic
-from flowlog.streams.topology.nodes import Node, SourceNode
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given
 
 from .counters import Outcome, Tally
@@ -121,7 +121,7 @@ class Failures:
             return self.default
         if step.on_error is not None:
             return step.on_error
-        if isinstance(step, SourceNode):  # decoding is part of the steps that read
+        if step.decodes_stream:  # decoding is part of the steps that read
             policies = [child.on_error or self.default for child in step.children]
             return min(policies, key=_leniency, default=self.default)
         return self.default

@@ -16,13 +16,12 @@ from uuid import UUID
 
 from flowlog.streams.context import Ctx, NumberedCtx, Send
 from flowlog.streams.dead_letters import LetterMessage
-from flowlog.streams.functions import Form, read_function
+from flowlog.streams.functions import read_function
 from flowlog.streams.operators.command_records import is_event
 from flowlog.streams.operators.timers import TimerCause
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import name_and_version
-from flowlog.streams.topology.nodes import FilterNode, FoldNode, KeyNode, MapNode, Node, SourceNode
-from flowlog.streams.windows.emit import When
+from flowlog.streams.topology.nodes import Node
 
 
 class RecordIds:
@@ -32,11 +31,11 @@ class RecordIds:
         self._names = name_and_version(app)[0], node.name
         origin = _origin(node)
         self._has_closed_windows = (
-            isinstance(origin, FoldNode)
-            and origin.emit.when is When.CLOSE
+            origin is not None
+            and origin.emits_on_close
             and _origin(node, keeping_keys=True) is origin
         )
-        self.is_numbered = not isinstance(origin, SourceNode) and any(
+        self.is_numbered = not (origin and origin.decodes_stream) and any(
             map(may_read_id, node.senders)
         )
         """Whether a cause may give the step several records, and the step may ask for their ids."""
@@ -103,9 +102,7 @@ def _origin(node: Node, *, keeping_keys: bool = False) -> Node | None:
     """The nearest earlier step that does more than pass each record on at most once."""
     while len(node.parents) == 1:
         [node] = node.parents
-        is_map = isinstance(node, MapNode) and node.function.form is not Form.GENERATOR
-        passes_on = is_map or isinstance(node, FilterNode | KeyNode)
-        if not passes_on or (keeping_keys and node.changes_key):
+        if not node.passes_on or (keeping_keys and node.changes_key):
             return node
     return None
 
@@ -113,9 +110,9 @@ def _origin(node: Node, *, keeping_keys: bool = False) -> Node | None:
 def _reads_topics(node: Node) -> bool:
     """Whether it gets records of a plain topic. They may look like events, but no reset marks them."""
     return any(
-        parent.owner is None if isinstance(parent, SourceNode) else _reads_topics(parent)
+        parent.owner is None if parent.decodes_stream else _reads_topics(parent)
         for parent in node.parents
-        if not isinstance(parent, FoldNode)
+        if not parent.folds
     )
 
 

@@ -12,9 +12,9 @@ from flowlog.streams.operators.command_records import is_event, is_replayed
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.nodes import Node, OperatorNode, SourceNode
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.rekeying import has_state
-from flowlog.streams.topology.replay import gets_source_value, role_of, takes_replays
+from flowlog.streams.topology.replay import gets_source_value
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.sends import sent_topics
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -48,7 +48,9 @@ class StepInputs:
     def describe(self, step: Node | None, message: Any, given: Given | str) -> StepInput:
         """`given`: the step's record, or why the letter cannot be replayed."""
         topic = self._sub_topology.sources[0].topic.name if message is None else message.topic()
-        kept = StepInput(self._app, topic, self._partition, "" if step is None else role_of(step))
+        kept = StepInput(
+            self._app, topic, self._partition, "" if step is None else step.replay_role
+        )
         if step is not None and _follows_aggregate(step) and is_event(message):
             if _skips_old_events(step):
                 kept = replace(kept, outlives_reset=True)
@@ -56,10 +58,10 @@ class StepInputs:
                 kept = replace(kept, may_owe_commands=True)
         if isinstance(given, str):
             return replace(kept, obstacle=given)
-        if isinstance(step, SourceNode):  # No step has seen the record.
+        if step is not None and step.decodes_stream:  # No step has seen the record.
             return replace(kept, time_ms=given.time_ms)
-        is_own_row = isinstance(step, OperatorNode) and message is None
-        if step is None or is_own_row or not takes_replays(step):
+        is_own_row = message is None and step and step.buffers and not step.record_function
+        if step is None or is_own_row or not step.takes_replays:
             return replace(kept, obstacle=NOT_A_RECORD)
         value: bytes | UnsetType | None = UNSET
         if message is None or not gets_source_value(self._sub_topology, topic, step):

@@ -17,12 +17,10 @@ from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.time_units import MODERN_MS
-from flowlog.streams.topology.nodes import FrameNode, Node, SinkNode, SourceNode
+from flowlog.streams.topology.nodes import FrameNode, Node
 from flowlog.streams.topology.topology import Source
 
 if TYPE_CHECKING:
-    from flowlog.streams.runtime.tasks.time_checks import AheadCheck
-
     from .pipeline import Pipeline
 
 Run = Callable[[Sequence[Any]], None]
@@ -30,7 +28,7 @@ Run = Callable[[Sequence[Any]], None]
 
 def writers_of(node: FrameNode, outputs: Outputs) -> list[Run]:
     """See `FrameStep.writers`."""
-    topics = [child.topic for child in node.children if isinstance(child, SinkNode)]
+    topics = node.sink_topics
     is_plain = len(topics) == len(node.children) and all(
         topic.partitioner is None
         and topic.value_serde == node.value_serde
@@ -43,7 +41,7 @@ def writers_of(node: FrameNode, outputs: Outputs) -> list[Run]:
 def reads_alone(source: Source, node: Node) -> bool:
     """Whether a topic's records go to this step and nowhere else, just as they are."""
     root, topic = source.node, source.topic
-    is_plain = isinstance(root, SourceNode) and root.owner is None and not source.is_repartition
+    is_plain = root.decodes_stream and root.owner is None and not source.is_repartition
     is_converted = any(isinstance(one, Converted) for one in (topic.key_serde, topic.value_serde))
     return is_plain and not is_converted and root.children == [node]
 
@@ -63,7 +61,7 @@ class FrameWay:
         pipeline: Pipeline,
         source: Source,
         step: FrameStep,
-        aheads: Sequence[AheadCheck],
+        aheads: Sequence[Callable[[int], bool]],
         *,
         usual: Run,
         then: Run,
@@ -113,7 +111,7 @@ class FrameWay:
         is_usual = (
             not times.null_count and MODERN_MS <= earliest_ms <= latest_ms <= TIMESTAMP_MAX_MS
         )
-        if not is_usual or any(one.is_beyond(latest_ms) for one in self._aheads):
+        if not is_usual or any(is_beyond(latest_ms) for is_beyond in self._aheads):
             raise ValueError("a time needs a closer look")
         keys = list(map(kind.key, messages))
         return inputs.of_arrays(arrays, keys, times, messages, values), latest_ms

@@ -16,13 +16,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.streams.functions import Form
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.runtime.calls.call_pool import Call, CallPool
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.topology.deletes import sends_deletes
-from flowlog.streams.topology.nodes import FilterNode, KeyNode, MapNode, Node, SourceNode
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import Source
 
 from .async_stage import AsyncStage
@@ -62,12 +61,12 @@ class LookAhead:
         self._next: dict[Node, list[Node]] = {}
         """The ways from the source to the async steps."""
         self._stages: dict[Node, AsyncStage] = {}
-        if isinstance(source.node, SourceNode) and not (
+        if source.node.decodes_stream and not (
             source.is_repartition and sends_deletes(source.node)
         ):
             self._find_ways(source.node, stages)
-        maps = (node for node in self._next if isinstance(node, MapNode))
-        self._functions = {node: pool.resources.bind(node.function) for node in maps}
+        functions = {node: node.record_function for node in self._next}
+        self._functions = {node: pool.resources.bind(one) for node, one in functions.items() if one}
         self._traces: TaskTraces | None = None
         self._seen: deque[_Seen] = deque()
         """The first messages of the input buffer."""
@@ -157,32 +156,28 @@ class LookAhead:
                 seen.errors[node] = error
 
     def _visit(self, node: Node, seen: _Seen, key: Any, value: Any, time_ms: int) -> None:
-        match node:
-            case _ if node in self._stages:
-                seen.calls[node] = self._stages[node].new_call(key, (value,), time_ms, seen.message)
-                self._handed_counts[node] += 1
+        if node in self._stages:
+            seen.calls[node] = self._stages[node].new_call(key, (value,), time_ms, seen.message)
+            self._handed_counts[node] += 1
+            return
+        if node not in self._functions:
+            result, goes_on, key = node.preview(key, value)
+            if result is not UNSET:
+                seen.results[node] = result
+            if not goes_on:
                 return
-            case FilterNode():
-                seen.results[node] = is_kept = bool(node.function(value))
-                if not is_kept:
-                    return
-            case KeyNode() if node.key_of is not None and node.key_serde is not None:
-                seen.results[node] = key = node.key_of(value)
-                if key is None:
-                    return
-                key = node.key_serde.encode(key)
-            case MapNode():
-                seen.results[node] = value = self._functions[node](value)
-                if type(value) is Rec:
-                    if value.key is not UNSET and value.key is not None:
-                        if node.function.key_type is UNSET or node.key_serde is None:
-                            return  # The generated code refuses the key.
-                        key = node.key_serde.encode(value.key)
-                    key = None if value.key is None else key
-                    time_ms = time_ms if value.timestamp_ms is None else value.timestamp_ms
-                    value = value.value
-                if value is None or value is Tombstone:
-                    return
+        else:
+            seen.results[node] = value = self._functions[node](value)
+            if type(value) is Rec:
+                if value.key is not UNSET and value.key is not None:
+                    if not node.changes_key or node.key_serde is None:
+                        return  # The generated code refuses the key.
+                    key = node.key_serde.encode(value.key)
+                key = None if value.key is None else key
+                time_ms = time_ms if value.timestamp_ms is None else value.timestamp_ms
+                value = value.value
+            if value is None or value is Tombstone:
+                return
         self._pass_on(node, seen, key, value, time_ms)
 
     # The task
@@ -266,11 +261,4 @@ class LookAhead:
 
 def _is_plain(node: Node) -> bool:
     """Whether a step gets each message at most once, and needs nothing but its value."""
-    if len(node.parents) > 1 or node.takes_deletes:
-        return False
-    if not isinstance(node, MapNode):
-        return isinstance(node, FilterNode | KeyNode)
-    if node.table is not None or node.global_table is not None:
-        return False
-    form = node.function.form
-    return node.buffers or (form is not Form.GENERATOR and not node.function.takes_context)
+    return len(node.parents) <= 1 and not node.takes_deletes and node.runs_ahead

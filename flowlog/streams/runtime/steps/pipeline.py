@@ -22,7 +22,7 @@ from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
-from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node, StoreNode
+from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
@@ -105,7 +105,7 @@ class Pipeline:
             else self._operators.of(stage.node)
             for stage in sub_topology.stages
         }
-        self.takes_frames = any(isinstance(node, FrameNode) for node in self._stages)
+        self.takes_frames = any(node.takes_frames for node in self._stages)
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
         self.calls = TaskCalls(topology, sub_topology, async_stages, runner, pulse)
@@ -134,7 +134,7 @@ class Pipeline:
         if not others and reads_alone(source, node):
             topic = source.topic.name
             arguments = time_arguments(source.segment, topic)
-            aheads = [arguments[name] for name in source.segment.aheads]
+            aheads = [arguments[name].is_beyond for name in source.segment.aheads]
             usual, then = self._runs[topic], self._followers[node]
             way = FrameWay(self, source, step, aheads, usual=usual, then=then)
             self._runs[topic] = way.run
@@ -219,8 +219,7 @@ class Pipeline:
 
     def is_holding(self, node: Node) -> bool:
         """Whether a step holds results back until time advances."""
-        schedule = node.schedule if isinstance(node, StoreNode) else None
-        stages = (self._stages.get(one) for one in (node, schedule) if one is not None)
+        stages = (self._stages.get(one) for one in (node, node.schedule) if one is not None)
         return any(isinstance(one, OperatorStage) and one.operator.is_holding() for one in stages)
 
     # Commit
@@ -266,7 +265,7 @@ class Pipeline:
         """The commit is durable: write the stores, and publish the counts."""
         for stage in self._operators:
             changes = self._flushed.pop(stage.node.name, Flushed()).changes
-            if isinstance(stage.node, StoreNode):
+            if stage.node.has_store:
                 store = self.stores[stage.node.name]
                 time_ms = stage.now_ms if stage.node.has_windows else self.stream_time_ms
                 before = store.position()
@@ -362,8 +361,8 @@ class Pipeline:
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = self.new_ctx(step, serde)
         for parameter, step in bound.functions.items():
-            if isinstance(step, MapNode) and step.function.resources:
-                arguments[parameter] = self.pool.resources.bind(step.function)
+            if (function := step.record_function) and function.resources:
+                arguments[parameter] = self.pool.resources.bind(function)
         arguments.update(replaced or {})
         traces = None if replaced else self.writer.traces
         if traces is not None:

@@ -18,7 +18,7 @@ from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
 from flowlog.streams.runtime.results.outputs import Outputs, OutRow, Refused, SentBy
 from flowlog.streams.runtime.results.step_inputs import HAS_EFFECTS, StepInputs
-from flowlog.streams.topology.nodes import Node, SinkNode
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given, Segment
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -161,7 +161,7 @@ class StepWriter:
             node = left.pop()
             if node not in seen:
                 seen.add(node)
-                if any(isinstance(c, SinkNode) and c.topic.name == topic for c in node.children):
+                if any(one.name == topic for one in node.sink_topics):
                     yield node
                 left += node.children
 

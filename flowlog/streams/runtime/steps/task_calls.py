@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from flowlog.streams.runtime.calls.call_pool import CallPool
-from flowlog.streams.topology.nodes import MapNode, Node
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .async_stage import AsyncStage, may_suspend
@@ -116,8 +116,8 @@ class TaskCalls:
 
 def may_query(sub_topology: SubTopology) -> bool:
     """Whether a step may query any table and wait for the result."""
-    nodes = (stage.node for stage in sub_topology.stages)
-    return any(isinstance(node, MapNode) and may_suspend(node.function.call) for node in nodes)
+    functions = (stage.node.record_function for stage in sub_topology.stages)
+    return any(one is not None and may_suspend(one.call) for one in functions)
 
 
 def _held_steps(sub_topology: SubTopology, stages: Sequence[AsyncStage]) -> set[Node]:

@@ -20,7 +20,7 @@ from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
 from flowlog.streams.functions import Form
 from flowlog.streams.progress.marks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
-from flowlog.streams.topology.nodes import MapNode, Node
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology
 from flowlog.tracing import attributes, context_in, with_context
@@ -126,7 +126,7 @@ class TaskTraces:
             with _attached(
                 self.context_of(origin, row[0], row[3] if origin.emits_results else None)
             ):
-                if isinstance(origin, MapNode):  # Its call had a span.
+                if origin.record_function is not None:  # Its call had a span.
                     run((row,))
                     continue
                 with self._tracer.start_as_current_span(f"emit {origin.name}"):
@@ -140,9 +140,9 @@ class TaskTraces:
 
     def around(self, step: Node, function: Callable[..., Any]) -> Callable[..., Any]:
         """A step's function, with a span for each call. Filters and `by=` get none."""
-        if not isinstance(step, MapNode):
+        if step.record_function is None:
             return function
-        is_generator = step.function.form is Form.GENERATOR
+        is_generator = step.record_function.form is Form.GENERATOR
         traced = partial(self._generate if is_generator else self._call, step.name, function)
 
         def call(*arguments: Any) -> Any:

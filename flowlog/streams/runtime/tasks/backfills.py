@@ -126,7 +126,7 @@ class Backfills:
                 if offset:
                     raise cannot_backfill(names[0], f"other tables have read {topic} before")
                 yield Backfill(topic, names, 0, END_UNKNOWN)
-            elif isinstance(origin, DeciderNode) and origin.name in known:
+            elif origin.events_topic and origin.name in known:
                 # Its offset is behind the events that it has decided.
                 yield Backfill(topic, self._checked_empty(names), 0, END_UNKNOWN)
             elif offset:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flowlog.streams.state.store import Store, StorePosition
-from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import StoreNode
 
 
 def adopt_first_store(node: StoreNode, store: Store, changelog_id: str, now_ms: int) -> None:
@@ -13,5 +13,5 @@ def adopt_first_store(node: StoreNode, store: Store, changelog_id: str, now_ms: 
     """
     position = store.position()
     is_first = position == StorePosition(position.changelog_offset, position.stream_time_ms)
-    if is_first and position.changelog_offset and isinstance(node, TableSourceNode):
+    if is_first and position.changelog_offset and node.mirrors_topic:
         store.write((), StorePosition(changelog_id=changelog_id, current_ms=now_ms))

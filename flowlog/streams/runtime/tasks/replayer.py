@@ -11,7 +11,6 @@ from msgspec import UNSET
 
 from flowlog.client.records import Headers
 from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput
-from flowlog.streams.functions import Form
 from flowlog.streams.progress.marks import HEADER as TIME_HEADER
 from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
 from flowlog.streams.runtime.steps.pipeline import Pipeline, TimeArguments
@@ -19,14 +18,8 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.deletes import DELETE_HEADER
 from flowlog.streams.topology.names import name_and_version, replay_topic
-from flowlog.streams.topology.nodes import KeyNode, MapNode, Node, SinkNode, SourceNode
-from flowlog.streams.topology.replay import (
-    gets_source_value,
-    replay_segment,
-    role_of,
-    routes,
-    takes_replays,
-)
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.replay import gets_source_value, replay_segment, routes
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, Topology
 
@@ -127,12 +120,12 @@ class Replayer:
         found = {
             node
             for node, _ in routes(self._sub_topology, roots)
-            if node.name == letter.step and (given is None or role_of(node) == given.role)
+            if node.name == letter.step and (given is None or node.replay_role == given.role)
         }
         # A repartition topic's reader, a sink or a `by=` function may have the name of a step.
-        if usable := {node for node in found if takes_replays(node)}:
+        if usable := {node for node in found if node.takes_replays}:
             found = usable
-        elif source.node in found and isinstance(source.node, SourceNode):
+        elif source.node in found and source.node.decodes_stream:
             if source.is_repartition:
                 raise _ObstacleError(f"it could not be read from the internal topic {place[0]}")
             return source, source.node
@@ -152,12 +145,12 @@ class Replayer:
         app, topic, trace = self._topology.app, source.topic, letter.field("stacktrace")
         if name_and_version(app)[1] > 1:
             raise _ObstacleError("it does not say which version of the app wrote it")
-        is_generator = isinstance(step, MapNode) and step.function.form is Form.GENERATOR
+        is_generator = step.record_function is not None and not step.passes_on
         is_result = step.buffers and f'"<flowlog {step.name}>"' in trace
         if (
             step is source.node
         ):  # It answers for the partitioners of the topics that it is copied to.
-            is_result = any(isinstance(c, SinkNode) and c.topic.partitioner for c in step.children)
+            is_result = any(one.partitioner for one in step.sink_topics)
         if is_generator or is_result or letter.field("exception") in _NOT_RAISED_BY_STEPS:
             raise _ObstacleError("the step may have emitted results for this record")
         if source.is_repartition and not letter.field("timestamp"):
@@ -166,7 +159,8 @@ class Replayer:
         if step is not source.node:
             nodes = [node for node, _ in routes(self._sub_topology, [source.node])]
             is_rekeyed = any(
-                isinstance(n, KeyNode) and n is not step and reaches(n, step) for n in nodes
+                n.changes_key and n.keeps_values and n is not step and reaches(n, step)
+                for n in nodes
             )
             if is_rekeyed or not gets_source_value(self._sub_topology, topic.name, step):
                 raise _ObstacleError(f"{NOT_KEPT}: the letter has only the source record")

@@ -24,11 +24,7 @@ from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.positions import TaskPosition, decode_position, last_definition
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
-    DeciderNode,
-    FoldNode,
-    StatefulNode,
     StoreNode,
-    TableSourceNode,
     UserStateNode,
 )
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
@@ -158,7 +154,7 @@ class StateCheck:
             read = store.position().inputs
             moved = {topic: read[topic] for topic in start.moved if topic in read}
             self._check_offsets(node.name, moved, start.offsets)
-            if isinstance(node, TableSourceNode) and node.name in moved:
+            if node.mirrors_topic and node.name in moved:
                 self._check_same_topic(node.name, moved[node.name])
             if start.has_skipped(node.name, read):
                 log.warning(
@@ -170,16 +166,16 @@ class StateCheck:
                     self._topology.app,
                     self._cluster_option,
                 )
-            if isinstance(node, DeciderNode):
+            if node.events_topic:
                 self._check_replay(node, start)
             if isinstance(node, UserStateNode):
                 self._check_type(node, store)
-            if isinstance(node, FoldNode | StatefulNode):
+            if node.has_user_keys:
                 self._check_keys(node, store, start.forms.get(node.name, ""))
 
-    def _check_replay(self, node: DeciderNode, start: Start) -> None:
+    def _check_replay(self, node: StoreNode, start: Start) -> None:
         """An aggregate without state has to read all its events."""
-        topic = node.model.topics.events
+        topic = node.events_topic
         if start.offsets.get(topic) and node.name not in (
             start.position.stores if start.position else ()
         ):
@@ -207,7 +203,7 @@ class StateCheck:
                 )
             return
 
-    def _check_keys(self, node: FoldNode | StatefulNode, store: Store, form: str) -> None:
+    def _check_keys(self, node: StoreNode, store: Store, form: str) -> None:
         """After a key type change from text to numbers, check that every key round-trips.
 
         Raises:

@@ -12,9 +12,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.dead_letters import Letter, State
-from flowlog.streams.progress.inputs import Inputs, InputTopic, TimeOf, UnorderedInputs
+from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.merged_input import MergedInput
-from flowlog.streams.progress.table_input import FoldedInput, TableInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.runtime.calls.call_pool import CallPool
@@ -26,8 +25,7 @@ from flowlog.streams.runtime.steps.task_calls import may_query
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.nodes import SourceNode, TableSourceNode
-from flowlog.streams.topology.progress import plan_progress
+from flowlog.streams.topology.progress import plan_input, plan_progress
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 
@@ -98,8 +96,8 @@ class Task:
         self.committed_offsets = dict(offsets)
         self._placement_check = placement_check
         for node in sub_topology.stores:
-            if isinstance(node, TableSourceNode):
-                placement_check.sample_stored(node.topic.name, partition, stores[node.name])
+            if node.mirrors_topic:
+                placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
         self.topics = tuple(topics)
         self.record_count = 0
@@ -308,23 +306,14 @@ class Task:
         return arguments
 
     def _input(self, source: Source, upstream: Upstream, position: TaskPosition) -> InputTopic:
-        name, is_source_table = source.topic.name, isinstance(source.node, TableSourceNode)
-        is_table = is_source_table or source.is_looked_up
-        if order := upstream.orders.get(name):
-            offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
-            return MergedInput(name, order, is_table=is_table, offset=offset, done=done)
-        if isinstance(source.node, SourceNode) and source.node.owner is not None:
-            is_own = name not in (one.commands for one in self._topology.aggregate_topics())
-            return InputTopic(
-                name, lambda _: self.stream_time_ms, is_table=is_own, is_loading=is_own
-            )
-        is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
-        is_loading = is_source_table and (is_new or name in position.loading or self._is_awaited())
-        if is_source_table and not source.moves_time:
-            return TableInput(name, _time_of(source), is_loading=is_loading)
-        if source.is_looked_up and not is_source_table and not source.is_repartition:
-            return FoldedInput(name, _time_of(source))
-        return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
+        name = source.topic.name
+        offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
+        is_new = source.node.name not in position.stores and not offset
+        loads = source.node.mirrors_topic and (
+            is_new or name in position.loading or self._is_awaited()
+        )
+        plan = plan_input(self._topology, source)
+        return plan.open(upstream, lambda _: self.stream_time_ms, offset, done, loads=loads)
 
     def _is_awaited(self) -> bool:
         """Whether the task is a single table that steps of other tasks may query.
@@ -334,24 +323,3 @@ class Task:
         if len(self.sub_topology.sources) > 1 or may_query(self.sub_topology):
             return False
         return any(map(may_query, self._topology.sub_topologies))
-
-
-def _time_of(source: Source) -> TimeOf:
-    """The event time of a message, by which the inputs of a task are put in order."""
-    timestamp_of, decode = source.topic.timestamp_of, source.topic.value_serde.decode
-    is_plain_table = isinstance(source.node, TableSourceNode) and not source.node.as_of_joins
-    if timestamp_of is None or is_plain_table:
-        return _timestamp
-
-    def event_time(message: Any) -> int:
-        try:
-            return timestamp_of(decode(message.value()))
-        except Exception:  # the step that reads it will report the error
-            return _timestamp(message)
-
-    return event_time
-
-
-def _timestamp(message: Any) -> int:
-    timestamp_ms: int = message.timestamp()[1]
-    return timestamp_ms

@@ -21,7 +21,7 @@ from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone, refuse_timestam
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds, time_text, unit_advice
 from flowlog.streams.topology.delays import is_awaited
-from flowlog.streams.topology.nodes import Node, SourceNode, TableSourceNode
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Gate
 from flowlog.streams.topology.topology import Source
 
@@ -122,7 +122,7 @@ class UnitCheck:
         self.floor_ms = MODERN_MS
         """Earlier times are checked, until one is accepted."""
         self._task, self._name, self._rules = task, node.name, rules
-        self._is_step = not isinstance(node, SourceNode | TableSourceNode)
+        self._is_step = not (node.decodes_stream or node.mirrors_topic)
         self._is_needed = is_awaited(node)
 
     def check(self, time_ms: int, message: Any, key: Any) -> None:
@@ -289,7 +289,7 @@ class TimeChecks:
 def _time_of(source: Source, message: Any) -> int:
     """A message's event time; -1 if it has none."""
     topic = source.topic
-    if topic.timestamp_of is None or isinstance(source.node, TableSourceNode):
+    if topic.timestamp_of is None or source.node.mirrors_topic:
         return int(message.timestamp()[1])
     with suppress(Exception):  # The step that reads it reports the error.
         return topic.timestamp_of(topic.value_serde.decode(message.value()))

@@ -36,6 +36,8 @@ class Node:
     window: the windows that it folds records into.
     late_topic: where its late records go; None: they are dropped and counted.
     idle_close_ms: close all its windows after so long without records; None: never.
+    schedule: a second store, for its timers or the updates that it holds back.
+    owner: the step that `replays`, if it reads one of that step's own topics.
     """
 
     name: str
@@ -49,6 +51,27 @@ class Node:
     window: WindowKind | None = None
     late_topic: Topic[Any, Any] | None = None
     idle_close_ms: int | None = None
+    schedule: ScheduleNode | None = None
+    owner: Node | None = None
+
+    # What holds for all steps of a class
+    decodes_stream = False
+    """Whether it reads a topic as a stream. No function has seen a record that fails here."""
+    mirrors_topic = False
+    """Whether it keeps the latest rows of a topic, and so needs that topic from its start."""
+    has_store = False
+    folds = False
+    """Whether it folds records into rows, and emits the rows instead of the records."""
+    is_side = False
+    """Whether it only hands records to one side of the next step, a join."""
+    is_clock = False
+    """Whether it emits ticks. A rebuild hands the last tick to the next version."""
+    takes_frames = False
+    """Whether its function takes a whole batch as a frame."""
+    poll_records = 0
+    """How many records a poll should bring, if it needs more than other steps."""
+    replay_role = ""
+    """See `StepInput.role`."""
 
     def add(self, child: Node) -> None:
         """Add a downstream step."""
@@ -129,6 +152,47 @@ class Node:
         """Its functions that take an `fl.Ctx`, and so may call `ctx.send`."""
         return []
 
+    @property
+    def record_function(self) -> Function | None:
+        """The function that it calls for each record, if it is a step without state."""
+        return None
+
+    @property
+    def passes_on(self) -> bool:
+        """Whether it emits at most one record for each that it gets, and no others."""
+        return False
+
+    @property
+    def written_topic(self) -> Topic[Any, Any] | None:
+        """The topic that it writes, if it is a sink."""
+        return None
+
+    @property
+    def sink_topics(self) -> list[Topic[Any, Any]]:
+        """The topics that its results are written to."""
+        return [child.written_topic for child in self.children if child.written_topic is not None]
+
+    @property
+    def runs_ahead(self) -> bool:
+        """Whether it needs only a record's value, so that it may run before the task takes it."""
+        return self.passes_on
+
+    def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
+        """Run ahead: its function's result or UNSET, whether the record goes on, and its key."""
+        return UNSET, True, key
+
+    # Dead letters and backfills
+
+    @property
+    def takes_replays(self) -> bool:
+        """Whether a replay may enter here: a failed record left no trace, and is no table's row."""
+        return False
+
+    @property
+    def events_topic(self) -> str:
+        """The topic that it `replays`. A backfill behind it reads that topic to its very end."""
+        return ""
+
     # Tables
 
     @property
@@ -197,6 +261,21 @@ class Node:
     def has_wall_timers(self) -> bool:
         """Whether it can set wall-clock timers."""
         return False
+
+    @property
+    def emits_on_close(self) -> bool:
+        """Whether it emits each window once, when the window closes."""
+        return False
+
+    @property
+    def uses_wall_clock(self) -> bool:
+        """Whether its results depend on when it runs. That prevents a rebuild."""
+        return self.idle_close_ms is not None or self.has_wall_timers
+
+    @property
+    def rebuild_warning(self) -> str:
+        """Which of its results a rebuild may write twice or never."""
+        return ""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -273,14 +352,18 @@ class StoreNode(OperatorNode):
     """A step with a store of its own; `name` is the store's.
 
     state_key_serde: of the keys in the store, where `key_serde` may be windowed.
-    schedule: a second store, for the step's timers or the updates that it holds back.
     ttl_ms: keys expire after this long without a change; None: never.
     """
 
     state_key_serde: Serde[Any]
     state_serde: Serde[Any]
-    schedule: ScheduleNode | None = None
     ttl_ms: int | None = None
+
+    has_store = True
+    has_user_keys = False
+    """Whether its store has keys of a type that the user chose, and may change."""
+    rename_advice = 'name="{}"'
+    """What keeps the state that it had under another name."""
 
     @property
     def is_table(self) -> bool:
@@ -379,6 +462,10 @@ class StoreNode(OperatorNode):
         """For values that it stores: refuses those that would not be read back as they are."""
         checked = with_round_trips(serde, "value", self.name, keeps_shapes=keeps_shapes)
         return context.pulse.before_serde(checked)
+
+    def refusal_as_new(self, topic: str) -> tuple[str, str] | None:
+        """An error's code and message, if it cannot be added to an app that has read this input."""
+        return None
 
 
 @dataclass(eq=False, kw_only=True)

@@ -21,6 +21,7 @@ class CronNode(StoreNode):
     key: str
 
     kind = "cron"
+    is_clock = True
     is_table = False
     emits_results = True
     has_wall_timers = True

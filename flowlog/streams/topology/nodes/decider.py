@@ -47,6 +47,7 @@ class DeciderNode(UserStateNode):
     kind = "aggregate"
     emits_results = True
     replays = True
+    changes_values = False
     own_delay_ms = None
 
     @property
@@ -54,8 +55,8 @@ class DeciderNode(UserStateNode):
         return [self.ids]
 
     @property
-    def changes_values(self) -> bool:
-        return False
+    def events_topic(self) -> str:
+        return self.model.topics.events
 
     @property
     def keyless_advice(self) -> str:

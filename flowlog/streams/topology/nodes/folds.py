@@ -65,6 +65,8 @@ class FoldNode(UserStateNode):
     keyless_advice = "set a key in the producer, or fold by something else, with by="
     reuses_results = True
 
+    folds = has_user_keys = True
+
     @property
     def is_count(self) -> bool:
         """Whether it only counts records, and so needs no value."""
@@ -184,6 +186,19 @@ class FoldNode(UserStateNode):
             function = _with_own_state(function, self.running_serde(context))
         function, guard = context.pulse.before(function), self.needs_guard(context)
         return Fold(self.name, function, self.init, needs_guard=guard, bind=bind, merge=self.merge)
+
+    @property
+    def takes_replays(self) -> bool:
+        return not self.parents[0].carries_rows
+
+    @property
+    def rebuild_warning(self) -> str:
+        if not (self.emits_on_close and isinstance(self.window, SessionWindow)):
+            return ""
+        return (
+            "has sessions: if other records reach it now, or their keys have changed, those open at"
+            " the switch are written twice or never"
+        )
 
 
 @dataclass(eq=False, kw_only=True)

@@ -29,6 +29,8 @@ class FrameNode(FunctionNode, OperatorNode):
     input_value_serde: Serde[Any]
 
     kind = "frame map"
+    takes_frames = takes_replays = True
+    poll_records = 32_000  # A call with a frame costs as much as 1,000 records.
     changes_key = True
     changes_values = False
 

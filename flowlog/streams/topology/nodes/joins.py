@@ -38,6 +38,8 @@ class JoinInputNode(Node):
 
     side: int
 
+    is_side = True
+
     keeps_values = True
 
     @property
@@ -101,6 +103,14 @@ class StreamJoinNode(FunctionNode, StoreNode):
             stream_time_ms=context.now_ms,
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
+        )
+
+    def refusal_as_new(self, topic: str) -> tuple[str, str] | None:
+        if self.how == "inner" or self.keeps_versions:
+            return None
+        return "JOIN_ADDED", (
+            f"{self.name} is new, and would report records as unmatched because the app has already"
+            f" read their matches in {topic}"
         )
 
 

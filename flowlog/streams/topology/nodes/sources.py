@@ -17,13 +17,14 @@ from .step_context import StepContext
 class SourceNode(Node):
     """Reads a topic.
 
-    owner: the step that `replays`, if this is one of its own topics.
     rewrites_keys: the topic's keys have a format, so their plain form belongs in another partition.
     """
 
     topic: Topic[Any, Any]
-    owner: Node | None = None
     rewrites_keys: bool = False
+
+    decodes_stream = True
+    replay_role = "source"
 
     @property
     def changes_key(self) -> bool:
@@ -47,9 +48,12 @@ class TableSourceNode(StoreNode):
     topic: Topic[Any, Any]
     emits_each_row: bool = False
 
-    @property
-    def kind(self) -> str:
-        return "table"
+    kind = "table"
+    mirrors_topic = True
+
+    def refusal_as_new(self, topic: str) -> tuple[str, str]:
+        lack = "would lack the records that the app has read as a stream"
+        return "TABLE_ADDED", f"table {topic} is new, and {lack}"
 
     @property
     def as_of_joins(self) -> list[Node]:

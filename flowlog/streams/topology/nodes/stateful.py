@@ -33,6 +33,8 @@ class StateMapNode(SideStoreNode, UserStateNode):
 
     entry_key_serde: Serde[Any]
 
+    rename_advice = "the old name of the step and its parameter"
+
     def wiring(self, delay_ms: int) -> Iterator[str]:
         yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
 
@@ -59,6 +61,8 @@ class StatefulNode(FunctionNode, UserStateNode):
 
     kind = "map with state"
     needs_order = True
+
+    has_user_keys = True
 
     @property
     def is_table(self) -> bool:
@@ -151,6 +155,15 @@ class StatefulNode(FunctionNode, UserStateNode):
             return step
 
         return expiring
+
+    @property
+    def takes_replays(self) -> bool:
+        return not self.parents[0].carries_rows
+
+    @property
+    def rebuild_warning(self) -> str:
+        risk = "if their times have changed, those pending at the switch are written twice or never"
+        return f"has timers: {risk}" if self.timers else ""
 
 
 def set_ttl(step: Node, ttl: Duration) -> None:

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.streams.call_options import CallOptions
-from flowlog.streams.functions import Form
+from flowlog.streams.functions import Form, Function
+from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.topics import Topic
 
@@ -36,6 +37,8 @@ class MapNode(FunctionNode):
     global_table: GlobalTableNode | None = None
     global_key: Callable[[Any], bytes | None] | None = None
     is_inner: bool = False
+
+    takes_replays = True
 
     @property
     def kind(self) -> str:
@@ -80,6 +83,21 @@ class MapNode(FunctionNode):
     def right_side(self) -> Node | None:
         return self.table
 
+    @property
+    def record_function(self) -> Function:
+        return self.function
+
+    @property
+    def passes_on(self) -> bool:
+        return self.function.form is not Form.GENERATOR
+
+    @property
+    def runs_ahead(self) -> bool:
+        is_join = self.table is not None or self.global_table is not None
+        return not is_join and (
+            self.buffers or (self.passes_on and not self.function.takes_context)
+        )
+
 
 @dataclass(eq=False, kw_only=True)
 class FilterNode(Node):
@@ -87,8 +105,12 @@ class FilterNode(Node):
 
     function: Callable[[Any], Any]
 
-    kind = "filter"
-    keeps_values = True
+    kind = replay_role = "filter"
+    keeps_values = passes_on = takes_replays = True
+
+    def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
+        is_kept = bool(self.function(value))
+        return is_kept, is_kept, key
 
 
 @dataclass(eq=False, kw_only=True)
@@ -106,12 +128,18 @@ class KeyNode(Node):
     key_of: Callable[[Any], Any] | None
     partitions: int | None = None
 
-    changes_key = True
-    keeps_values = True
+    replay_role = "key"
+    changes_key = keeps_values = passes_on = takes_replays = True
 
     @property
     def kind(self) -> str:
         return "repartition" if self.key_of is None else "group by"
+
+    def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
+        if self.key_of is None or self.key_serde is None:
+            return UNSET, True, key
+        key = self.key_of(value)
+        return key, key is not None, None if key is None else self.key_serde.encode(key)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -121,3 +149,7 @@ class SinkNode(Node):
     topic: Topic[Any, Any]
 
     kind = "sink"
+
+    @property
+    def written_topic(self) -> Topic[Any, Any]:
+        return self.topic

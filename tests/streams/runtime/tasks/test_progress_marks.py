@@ -16,7 +16,8 @@ from flowlog.streams.progress.marks import (
     read_mark,
 )
 from flowlog.streams.progress.timing import TIMING
-from flowlog.streams.runtime.tasks.task import Task, TaskId
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.topology import TaskId
 from tests.streams.sandbox import Sandbox
 
 

@@ -14,14 +14,12 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
-from flowlog.streams.ports import Committed
+from flowlog.streams.ports import CommitRefusedError, Committed, SendError
 from flowlog.streams.transports.kafka import sender as module
 from flowlog.streams.transports.kafka import topic_limits
 from flowlog.streams.transports.kafka.quota_ration import QuotaRation
 from flowlog.streams.transports.kafka.sender import (
-    CommitRefusedError,
     KafkaSender,
-    SendError,
     TransactionalSender,
     end_transaction_of,
 )

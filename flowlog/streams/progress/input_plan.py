@@ -1,0 +1,63 @@
+"""Chooses how the records of one topic take their turns with a task's other inputs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from .inputs import InputTopic, TimeOf
+from .merged_input import MergedInput
+from .table_input import FoldedInput, TableInput
+from .upstream import Upstream
+
+InputKind = Literal["plain", "timeless table", "folded", "commands", "events"]
+
+
+@dataclass(frozen=True, slots=True)
+class InputPlan:
+    """What the topology says about one input of a task.
+
+    timestamp_of: reads the event time from a decoded value; None if the timestamp counts.
+    is_table: other inputs look up what its records change.
+    """
+
+    topic: str
+    kind: InputKind
+    decode: Callable[[bytes], Any]
+    timestamp_of: Callable[[Any], int] | None
+    is_table: bool
+
+    def open(
+        self, upstream: Upstream, stream_time: TimeOf, offset: int, done: str, *, loads: bool
+    ) -> InputTopic:
+        """The input's buffer, as of a commit. `loads`: it is read to its end before the others."""
+        name, time_of = self.topic, _time_of(self.decode, self.timestamp_of)
+        if order := upstream.orders.get(name):
+            return MergedInput(name, order, is_table=self.is_table, offset=offset, done=done)
+        if self.kind in ("commands", "events"):  # An aggregate's topics do not move time.
+            is_own = self.kind == "events"
+            return InputTopic(name, stream_time, is_table=is_own, is_loading=is_own)
+        if self.kind == "timeless table":
+            return TableInput(name, time_of, is_loading=loads)
+        if self.kind == "folded":
+            return FoldedInput(name, time_of)
+        return InputTopic(name, time_of, is_table=self.is_table, is_loading=loads)
+
+
+def _time_of(decode: Callable[[bytes], Any], timestamp_of: Callable[[Any], int] | None) -> TimeOf:
+    if timestamp_of is None:
+        return _timestamp
+
+    def event_time(message: Any) -> int:
+        try:
+            return timestamp_of(decode(message.value()))
+        except Exception:  # the step that reads it will report the error
+            return _timestamp(message)
+
+    return event_time
+
+
+def _timestamp(message: Any) -> int:
+    timestamp_ms: int = message.timestamp()[1]
+    return timestamp_ms
