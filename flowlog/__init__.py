@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from flowlog import tracing as tracing
     from flowlog.broker.embedded import Broker as Broker
     from flowlog.registry.client import Registry as Registry
+    from flowlog.running.app import App as App
     from flowlog.running.client import Client as Client
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.aggregates import top as top
-    from flowlog.streams.api.app import App as App
     from flowlog.streams.api.event_sourcing import Aggregate as Aggregate
     from flowlog.streams.api.stream import Stream as Stream
     from flowlog.streams.api.stream import Topic as Topic
@@ -78,7 +78,7 @@ if TYPE_CHECKING:
 _HOMES = {
     "Aggregate": "streams.api.event_sourcing",
     "Answer": "streams.reading",
-    "App": "streams.api.app",
+    "App": "running.app",
     "Batch": "streams.context",
     "Broker": "broker.embedded",
     "Client": "running.client",

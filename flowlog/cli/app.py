@@ -6,28 +6,48 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
+from difflib import get_close_matches
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any
 
 import click
 
+from flowlog.base.clock import SystemClock
 from flowlog.base.text_files import data_path
+from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
+from flowlog.client.group_offsets import deleted_notes, group_lag, lag_notes, partition_lags
+from flowlog.client.groups import names_for_hints
+from flowlog.client.offsets import partitions_of
+from flowlog.client.positions import Anchor, parse_position
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.control.inventory import Inventory, kind_of, take_inventory
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.matches import with_current_matches
+from flowlog.streams.control.offset_checks import missing_input, moved_offsets, stranded_records
+from flowlog.streams.control.reset import (
+    OwnTopics,
+    ResetPlan,
+    apply_reset,
+    connector_notes,
+    plan_reset,
+    survey_reset,
+)
+from flowlog.streams.control.start_checks import problems
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import unfinished_reset
+from flowlog.streams.topology.names import application_id, changelog_topic
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
-from .app_rebuild import rebuild_command, warn_of_deleted_records
+from .app_rebuild import PLAN_COLUMNS, rebuild_command
 from .apps import is_code, load_app
 from .commands import Group, confirm
 from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
 from .text import plural
-
-if TYPE_CHECKING:
-    from flowlog.client.cluster import Cluster
-    from flowlog.streams.control.inventory import Inventory
-    from flowlog.streams.control.reset import ResetPlan
-    from flowlog.streams.topology.topology import Topology
 
 WORKER_COLUMNS = (
     Column("member_id", wide=True),
@@ -51,7 +71,6 @@ TOPIC_COLUMNS = (
     Column("is_used"),
 )
 PROBLEM_COLUMNS = (Column("code"), Column("message"), Column("hint"), Column("try"))
-PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
 
 @click.group(
@@ -70,14 +89,13 @@ command.add_command(rebuild_command)
 @click.argument("app")
 def describe_command(app: str) -> None:
     """Show APP's workers, lag, tables and topics, and what keeps it from starting."""
-    from flowlog.client.group_offsets import deleted_notes
-    from flowlog.streams.control.inventory import members_of, take_inventory
 
     chosen = options.current()
     cluster = chosen.cluster()
-    name, topology = resolve_app(cluster, app)
-    inventory = take_inventory(cluster, name, topology)
-    members = members_of(cluster, name)
+    admin = admin_of(cluster)
+    name, topology = resolve_app(admin, app)
+    inventory = take_inventory(admin, name, topology)
+    members = admin.members(name)
     if topology is None:
         refuse_unknown(cluster, inventory, has_group=bool(members or inventory.positions))
     http = {part: position.owner for part, position in inventory.positions.items()}
@@ -100,7 +118,7 @@ def describe_command(app: str) -> None:
         "inputs": inputs,
         "tables": _table_rows(inventory, topology),
         "topics": _topic_rows(inventory, topology),
-        "problems": problem_rows(cluster, inventory, topology),
+        "problems": problem_rows(admin, inventory, topology),
     }
     sections = [
         table_section(chosen, title, columns, document[title])
@@ -143,7 +161,7 @@ def reset_command(
     app: str,
     position: str,
     state_dir: str | None,
-    own_topics: Literal["skip", "reread"] | None,
+    own_topics: OwnTopics,
     yes: bool,
     dry_run: bool,
 ) -> None:
@@ -152,12 +170,6 @@ def reset_command(
     Its workers must have stopped. Its offsets, changelogs and repartition topics are deleted. Topics
     that it writes output to are kept, and its results are written to them again.
     """
-    from flowlog.base.clock import SystemClock
-    from flowlog.client.positions import Anchor, parse_position
-    from flowlog.streams.control.inventory import take_inventory
-    from flowlog.streams.control.letters import AppLetters
-    from flowlog.streams.control.reset import execute_reset, plan_reset
-    from flowlog.streams.errors import StateError
 
     now_ms = SystemClock().now_ms()
     begin = parse_position(position, now_ms=now_ms)
@@ -170,26 +182,20 @@ def reset_command(
         )
     chosen = options.current()
     cluster = chosen.cluster()
-    name, topology = resolve_app(cluster, app)
-    if topology is not None:
-        _refuse_other_version(cluster, name)
-    plan_for = partial(
-        plan_reset,
-        cluster,
-        begin=begin,
-        topology=topology,
-        state_dir=data_path(chosen.state_dir(state_dir)),
-        own_topics=own_topics,
-    )
-    inventory = take_inventory(cluster, name, topology)
-    plan = plan_for(inventory)
-    _refuse_unsent_commands(cluster, plan, topology)
+    admin = admin_of(cluster)
+    name, topology = resolve_app(admin, app)
+    folder = data_path(chosen.state_dir(state_dir))
+    survey = partial(survey_reset, admin, name, topology, begin, folder)
+    facts = survey()
+    inventory, plan = facts.inventory, plan_reset(facts, own_topics)
     if plan.is_empty:
         refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
+    count = sum(max(0, at - facts.ranges[part].start) for part, at in plan.offsets.items())
+    skipped = f", and skips up to {plural(count, 'input record')}" if count else ""
     chosen.note(
         f"resetting {name} to {position_in_words(begin, now_ms=now_ms)} deletes "
-        f"{records_in(cluster, plan.topics)} in its own topics{_skipped_input(cluster, plan)}"
+        f"{records_in(cluster, plan.topics)} in its own topics{skipped}"
     )
     if kept := [topic for topic in inventory.unused_topics if topic not in plan.topics]:
         chosen.note(
@@ -197,7 +203,8 @@ def reset_command(
             + chosen.completed(f"flowlog topics delete {' '.join(kept)}")
         )
     if begin.anchor is Anchor.START:
-        warn_of_deleted_records(chosen, plan.sources, topology)
+        for note in missing_input(admin, plan.sources, topology):
+            chosen.note(note)
     else:
         chosen.note(
             f"warning: windows and joins that span {position} lack their earlier records, and are"
@@ -207,17 +214,15 @@ def reset_command(
         "output topics keep their old records, including rows that the app no longer computes:"
         " delete a topic that must match its table"
     )
-    for note in _connector_notes(name, topology, inventory.partition_counts):
+    for note in connector_notes(name, topology, inventory.partition_counts):
         chosen.note(note)
     if dry_run:
         return
     if not yes:
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
-        plan = plan_for(take_inventory(cluster, name, topology))  # A worker may have run meanwhile.
-        _refuse_unsent_commands(cluster, plan, topology)
+        plan = plan_reset(survey(), own_topics)  # A worker may have run meanwhile.
     try:
-        execute_reset(cluster, plan)
-        if count := AppLetters(cluster, name, topology).drop_reread(plan):
+        if count := apply_reset(admin, plan):
             chosen.note(
                 f"dropped {plural(count, 'dead letter')}: the app reads their records again"
             )
@@ -232,81 +237,22 @@ def reset_command(
     chosen.note(f"reset {name}; its next worker begins at {position}")
 
 
-def _connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) -> Iterator[str]:
-    """What a reset means for sources and sinks. Without the code, their topics give them away."""
-    from flowlog.streams.topology.names import name_and_version
-
-    if topology is None:
-        prefix = f"{name_and_version(app)[0]}-"
-        if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
-            yield "sources keep their positions; sinks of steps and tables get all results again"
-        return
-    for one in topology.connectors:
-        if one.kind == "source":
-            yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
-        elif one.is_table:
-            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more"
-        elif one.owns_topic:
-            yield f"warning: sink {one.name} appends all results again: empty its target first"
-
-
-def _skipped_input(cluster: Any, plan: ResetPlan) -> str:
-    from flowlog.client.offsets import start_offsets
-
-    starts = start_offsets(cluster, plan.offsets)
-    count = sum(max(0, offset - starts[partition]) for partition, offset in plan.offsets.items())
-    return f", and skips up to {plural(count, 'input record')}" if count else ""
-
-
-def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
+def resolve_app(admin: Admin, app: str) -> tuple[str, Topology | None]:
     """The application id, and the topology if the app's code is given.
 
     A bare name means the live version.
     """
-    from flowlog.streams.control.matches import with_current_matches
-    from flowlog.streams.control.version_log import VersionLog
-    from flowlog.streams.topology.names import application_id
 
     if not is_code(app):
-        return application_id(app, VersionLog(cluster, app).refresh().live), None
-    topology = with_current_matches(cluster, load_app(app).topology())
+        return application_id(app, VersionLog(admin, app).refresh().live), None
+    topology = with_current_matches(admin, load_app(app).topology())
     return topology.app, topology
 
 
-def _refuse_unsent_commands(cluster: Cluster, plan: ResetPlan, topology: Topology | None) -> None:
-    """Without the app's code, only the names of its topics show that it may have an aggregate."""
-    from flowlog.streams.control.letters import AppLetters
-
-    if any(topic.endswith("-commands") for topic in plan.sources):
-        AppLetters(cluster, plan.app, topology).refuse_unsent_commands()
-
-
-def _refuse_other_version(cluster: Any, app: str) -> None:
-    """Resetting a version that cannot start would look like a success and change nothing."""
-    from flowlog.streams.control.inventory import take_inventory
-    from flowlog.streams.control.version_log import VersionLog
-    from flowlog.streams.topology.names import application_id, name_and_version
-
-    name, version = name_and_version(app)
-    live = VersionLog(cluster, name).refresh().live
-    if version == live:
-        return
-    inventory = take_inventory(cluster, application_id(name, live))
-    if version < live or inventory.positions or inventory.is_resetting:
-        raise FlowlogError(
-            f"this is version {version} of {name}, but version {live} is live",
-            code="VERSION_NOT_LIVE",
-            hint="to reset the live version, give the app's name instead of its code",
-            try_command=f"flowlog app reset {name}",
-        )
-
-
 def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:
-    from flowlog.client.groups import names_for_hints
 
     if has_group or inventory.internal_topics or inventory.is_resetting:
         return
-    from difflib import get_close_matches
 
     close = get_close_matches(inventory.app, names_for_hints(cluster), 1)
     raise FlowlogError(
@@ -321,10 +267,6 @@ def input_rows(
     cluster: Any, name: str, topology: Topology | None, on_note: Callable[[str], None]
 ) -> list[dict[str, Any]]:
     """A row for each topic that the app reads. `on_note` gets the limits of their lag in seconds."""
-    from flowlog.base.clock import SystemClock
-    from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
-    from flowlog.client.group_offsets import group_lag, lag_notes, partition_lags
-    from flowlog.client.offsets import partitions_of
 
     numbers = {
         source.topic.name: sub_topology.number
@@ -362,7 +304,6 @@ def input_rows(
 
 
 def _table_rows(inventory: Inventory, topology: Topology | None) -> list[dict[str, Any]]:
-    from flowlog.streams.topology.names import changelog_topic
 
     if topology is not None:
         topics = {node.name: topology.changelog_of(node) for _, node in topology.tables()}
@@ -378,7 +319,6 @@ def _table_rows(inventory: Inventory, topology: Topology | None) -> list[dict[st
 
 
 def _topic_rows(inventory: Inventory, topology: Topology | None) -> list[dict[str, Any]]:
-    from flowlog.streams.control.inventory import kind_of
 
     return [
         {
@@ -392,19 +332,16 @@ def _topic_rows(inventory: Inventory, topology: Topology | None) -> list[dict[st
 
 
 def problem_rows(
-    cluster: Any, inventory: Inventory, topology: Topology | None
+    admin: Admin, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
     """The errors that would keep a worker from starting; most need the app's code."""
-    from flowlog.streams.control.offset_checks import moved_offsets, stranded_records
-    from flowlog.streams.control.start_checks import problems
-    from flowlog.streams.refusals import unfinished_reset
 
     found: list[FlowlogError] = []
     if inventory.is_resetting:
         found.append(unfinished_reset(inventory.app))
     elif topology is not None:
-        found += [*problems(topology, inventory), *moved_offsets(cluster, topology, inventory)]
-        found += stranded_records(cluster, topology, inventory)
+        found += [*problems(topology, inventory), *moved_offsets(admin, topology, inventory)]
+        found += stranded_records(admin, topology, inventory)
     return [
         {
             "code": error.code,
@@ -417,7 +354,6 @@ def problem_rows(
 
 
 def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
-    from flowlog.streams.control.inventory import kind_of
 
     rows = [("delete", "state", str(path)) for path in plan.state]
     rows += [("delete", str(kind_of(plan.app, topic)), topic) for topic in plan.topics]

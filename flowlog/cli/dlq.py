@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from flowlog.base.text_values import format_time
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.dead_letters import Letter, select
+from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .app import resolve_app
@@ -21,10 +24,6 @@ from .commands import Group, confirm
 from .output import Column, emit, utf8_stdout
 from .record_text import json_bytes
 from .text import bytes_as_text, plural, printable, to_json
-
-if TYPE_CHECKING:
-    from flowlog.streams.control.letters import AppLetters
-    from flowlog.streams.dead_letters import Letter
 
 COLUMNS = (
     Column("id"),
@@ -111,7 +110,6 @@ def replay_command(wait_s: float, yes: bool, dry_run: bool, **selection: Any) ->
     Without ID or --step, all letters. The app's workers do the work, now or when they start. No other
     step sees the record again. If it fails again it becomes a new letter.
     """
-    from flowlog.streams.control.inventory import members_of
 
     chosen = options.current()
     app, store, letters = _to_change("replay", selection)
@@ -121,9 +119,8 @@ def replay_command(wait_s: float, yes: bool, dry_run: bool, **selection: Any) ->
     wanted = [letter for letter in letters if not letter.obstacle]
     if wanted and not yes:
         confirm(store.app, f"this replays {plural(len(wanted), 'letter')} of {store.app}")
-    store.ask([letter for letter in wanted if letter.state != "waiting"], "waiting")
-    has_workers = bool(members_of(chosen.cluster(), app))
-    letters = store.outcomes(letters, wait_s if has_workers else 0.0)
+    has_workers = bool(admin_of(chosen.cluster()).members(app))
+    letters = store.replay(letters, wait_s if has_workers else 0.0)
     _print_outcomes(letters)
     if count := sum(letter.state == "waiting" for letter in letters):
         reason = "no worker has answered yet" if has_workers else "no worker is running"
@@ -160,12 +157,10 @@ def _select(
     app: str, ids: Sequence[str], steps: Sequence[str], topics: Sequence[str]
 ) -> tuple[str, AppLetters, list[Letter]]:
     """The application id, its letters, and the chosen ones in any state."""
-    from flowlog.streams.control.letters import AppLetters
-    from flowlog.streams.dead_letters import select
 
-    cluster = options.current().cluster()
-    name, topology = resolve_app(cluster, app)
-    store = AppLetters(cluster, name, topology, topics)
+    admin = admin_of(options.current().cluster())
+    name, topology = resolve_app(admin, app)
+    store = AppLetters(admin, name, topology, topics)
     if not store.topics and not (topology and topology.dead_letter_topics):
         raise FlowlogError(
             f"{store.app} has no dead-letter topic {store.app}-dlq",

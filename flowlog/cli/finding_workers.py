@@ -7,6 +7,7 @@ from typing import Final
 from flowlog.client.mismatch import probe
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import read_apps
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .options import Options
 
@@ -22,7 +23,7 @@ def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> st
     try:
         cluster = chosen.cluster()
         probe(cluster.settings.addresses(), PROBE_S)
-        apps = read_apps(cluster)
+        apps = read_apps(admin_of(cluster))
     except FlowlogError as error:
         why = f"the cluster cannot be asked for one ({error})"
     else:

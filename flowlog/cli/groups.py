@@ -167,6 +167,7 @@ def reset_command(
     """
     from flowlog.client.positions import parse_position
     from flowlog.streams.control import group_reset
+    from flowlog.streams.transports.direct.transport import admin_of
 
     chosen = options.current()
     cluster = chosen.cluster()
@@ -185,8 +186,8 @@ def reset_command(
         _warn_if_new(cluster, group)
     if execute:
         if not force:
-            group_reset.refuse_app(cluster, group)
-        group_reset.reset_group(cluster, group, plan)
+            group_reset.refuse_app(admin_of(cluster), group)
+        group_reset.reset_group(cluster, admin_of(cluster), group, plan)
     rows = [
         {
             "topic": move.partition.topic,

@@ -18,6 +18,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import find_apps, read_app
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
 from flowlog.streams.control.inventory import take_inventory
+from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .app import input_rows, refuse_unknown, resolve_app
@@ -119,7 +120,7 @@ def command(app: str | None, once: bool, interval_s: float) -> int:
 
 
 def _only_app(cluster: Cluster) -> str:
-    apps = find_apps(cluster)
+    apps = find_apps(admin_of(cluster))
     if len(apps) == 1:
         return apps[0]
     if not apps:
@@ -135,17 +136,17 @@ class Readings:
     def __init__(self, cluster: Cluster, app: str) -> None:
         """Take the first. Raises FlowlogError if there is no such app."""
         self._cluster = cluster
-        self._name, self._topology = resolve_app(cluster, app)
+        self._name, self._topology = resolve_app(admin_of(cluster), app)
         self._last: deque[AppActivity] = deque(maxlen=READINGS_KEPT)
         self.problem = ""
         self.document = self.next()
         if self._topology is None and not (self.document["workers"] or self.document["inputs"]):
-            refuse_unknown(cluster, take_inventory(cluster, self._name), has_group=False)
+            refuse_unknown(cluster, take_inventory(admin_of(cluster), self._name), has_group=False)
 
     def next(self) -> dict[str, Any]:
         """Take another. Raises ClientError if the cluster does not respond."""
         before = self._last[0] if self._last else None
-        activity = read_app(self._cluster, self._name, before)
+        activity = read_app(admin_of(self._cluster), self._name, before)
         self._last.append(activity)
         notes: list[str] = []
         inputs = input_rows(self._cluster, self._name, self._topology, notes.append)

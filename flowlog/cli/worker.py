@@ -104,7 +104,7 @@ def _run_one(app: str, own: WorkerSettings) -> int:
     loaded = load_app(app)
     from flowlog.base.own_process import stop_event
     from flowlog.broker.descriptors import raise_limit
-    from flowlog.streams.runtime.worker import new_worker
+    from flowlog.running.workers import new_worker
 
     raise_limit()  # each table's partition needs some files
     worker = new_worker(loaded, settings, own)

@@ -21,9 +21,9 @@ from flowlog.streams.activity.reading import (
     other_addresses,
 )
 from flowlog.streams.activity.summary import AppActivity
-from flowlog.streams.control.inventory import members_of
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .sample import UNREADABLE_WHY, GroupSample, Sample
 from .workers import ask_worker
@@ -57,7 +57,7 @@ class Activities:
         known = tuple(f"{name_and_version(name)[0]}." for name in apps)
         others = [name for name in groups if not name.startswith(known)]
         with suppress(ClientError):  # A silent coordinator must not hide the other apps.
-            for name in connector_workers(self._cluster, others):
+            for name in connector_workers(admin_of(self._cluster), others):
                 apps[name] = groups.get(name) or _without_steps(name, groups)
         return apps
 
@@ -82,12 +82,12 @@ class Activities:
             kept = [one for one in self._readings.get(app, ()) if now_s - one[0] < SPAN_S]
             if kept and now_s - kept[-1][0] < SHARED_S:
                 return kept[-1][1]
-            members = members_of(self._cluster, app)
+            members = admin_of(self._cluster).members(app)
             commits = (group.commits or {}).values() if members else ()
             positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
             before = kept[0][1] if kept else None
             access = self._cluster.settings.http
-            others = other_addresses(self._cluster, app, members, positions)
+            others = other_addresses(admin_of(self._cluster), app, members, positions)
             activity = activity_of(
                 app, members, positions, before, others, access=access, candidates=self._workers
             )

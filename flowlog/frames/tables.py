@@ -15,6 +15,7 @@ import pyarrow as pa
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import read_apps
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.client import open_request
 
 from .formats import from_json
@@ -32,7 +33,7 @@ _TYPES: Final = {"_partition": pa.int32(), "_closed": pa.bool_()}
 
 def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], str], dict[str, str]]:
     """The address of a worker, by app and table; and by app, why none of its workers answers."""
-    apps = read_apps(cluster)
+    apps = read_apps(admin_of(cluster))
     addresses = {
         (app.app, table.name): worker.address
         for app in apps

@@ -25,6 +25,7 @@ from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.reading import WAIT, Reader, read_options
 from flowlog.streams.records import Headers, Tombstone, Windowed
+from flowlog.streams.runnable import check_part
 
 if TYPE_CHECKING:
     import polars
@@ -214,10 +215,4 @@ class Client:
 
     def _check(self, given: Any, kind: Any, what: str) -> None:
         self._connection.check_open()
-        if isinstance(given, str):
-            raise ConfigError(
-                f"expected {what.rstrip(',')} as an object, not the name {given!r}",
-                hint="pass what the app's declaration returned, such as app.topic(...) or app.table(...)",
-            )
-        if not isinstance(given, kind) or given._app is not self._app:
-            raise ConfigError(f"{given!r} is not {what} of {self._app.name}")
+        check_part(self._app, given, kind, what)

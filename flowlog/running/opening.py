@@ -24,9 +24,9 @@ from flowlog.streams.connection.connection import Connection
 from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.connection.waiting import result_of
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.runtime.worker import configure, new_worker
 
 from .client import Client
+from .workers import configure, new_worker
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 

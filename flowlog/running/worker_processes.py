@@ -27,9 +27,10 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.runtime.worker import DEFAULT_STATE_DIR, Worker, new_worker
+from flowlog.streams.runtime.worker import DEFAULT_STATE_DIR, Worker
 
 from .shipping import pack_app, unpack_with_properties
+from .workers import new_worker
 
 CHILD: Final = "from flowlog.running.worker_processes import work; work()"
 READY: Final = "ready"

@@ -6,7 +6,6 @@ holds its effects. Everyone derives the same state from that order; see docs/dec
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -17,8 +16,6 @@ import msgspec
 from flowlog.client.records import Headers, ReceivedRecord
 from flowlog.errors import FlowlogError
 from flowlog.streams.topology.names import dlq_topic, name_and_version
-
-log: Final = logging.getLogger("flowlog.streams.replays")
 
 PREFIX: Final = "__streams.errors."
 INPUT_HEADER: Final = PREFIX + "input"
@@ -108,6 +105,12 @@ class Letter:
         return None
 
     @property
+    def app(self) -> str:
+        """The application id of the version that wrote it; "" for a letter of an early release."""
+        given = self.input
+        return "" if given is None else given.app
+
+    @property
     def step_value(self) -> bytes | None:
         """The value that the step got, if earlier steps had made it from the source record."""
         given = self.input
@@ -183,13 +186,6 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     note: str = ""
 
 
-def request(letter: Letter, state: Literal["waiting", "dropped"], note: str = "") -> bytes:
-    """The entry that asks for a replay, or drops the letter."""
-    if state == "dropped":
-        return msgspec.msgpack.encode(Entry(state, letter.identity, note=note))
-    return msgspec.msgpack.encode(Entry(state, letter.identity, letter.record))
-
-
 class ReplayLog:
     """The state of an app's letters, after the entries that it has taken."""
 
@@ -198,13 +194,8 @@ class ReplayLog:
         """By identity, oldest request first: its offset, and the letter."""
         self._states: dict[str, tuple[State, str]] = {}
 
-    def take(self, offset: int, value: bytes | None) -> None:
+    def take(self, offset: int, entry: Entry) -> None:
         """Apply the next entry. A request counts only if the letter is open or was refused."""
-        try:
-            entry = msgspec.msgpack.decode(value or b"", type=Entry)
-        except msgspec.DecodeError as error:
-            log.warning("ignored offset %d of the replay log: %s", offset, error)
-            return
         name = entry.letter
         before, _ = self._states.get(name, ("open", ""))
         if entry.state == "waiting":
@@ -237,7 +228,7 @@ def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) 
         letter = Letter(
             place if record.topic == dlq_topic(app) else f"{record.topic}-{place}", record
         )
-        if (given := letter.input) is None or name_and_version(given.app)[0] == app:
+        if name_and_version(letter.app or app)[0] == app:
             found.append(replays.applied_to(letter))
     return found
 

@@ -1,36 +1,51 @@
-"""What a worker needs of a cluster and of the machine.
+"""What workers and commands need of a cluster and of the machine.
 
-`runtime/kafka` implements these protocols with librdkafka, `runtime/direct` in whole batches, and
-`runtime/memory` in memory. The rest of the runtime knows only the protocols, so `app.test()` and the
-simulation run the code that a worker runs. Unless a method says otherwise, it raises `ClientError`
-when the cluster refuses or is away.
+`transports` implements these protocols. `runtime` and `control` know only the protocols, so `app.test()`
+and the simulation run the real code. Unless a method says otherwise, it raises `ClientError` when the
+cluster refuses or is away.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from typing import Any, Final, Protocol, TypeVar
 
+from flowlog.client.bounded import Clock as Clock
+from flowlog.client.bounded import LogAccess
+from flowlog.client.bounded import PartitionReader as PartitionReader
+from flowlog.client.bounded import Polled as Polled
+from flowlog.client.bounded import TopicPart as TopicPart
+from flowlog.client.groups import GroupDetail, GroupMember
+from flowlog.client.offsets import Partition
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.errors import FlowlogError
+from flowlog.streams.records import Headers
+from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.stored.positions import TaskPosition, decode_position
+from flowlog.streams.topology.topology import Topology
 
-if TYPE_CHECKING:
-    from flowlog.client.offsets import OffsetRange, Partition
-    from flowlog.client.settings import ClientSettings
-    from flowlog.client.topics import TopicIdentity
-    from flowlog.streams.runtime.calls.call_pool import CallPool
-    from flowlog.streams.runtime.results.outputs import OutRow, Refused
-    from flowlog.streams.state.entry import ChangelogRow
-    from flowlog.streams.stored.positions import TaskPosition
-    from flowlog.streams.stored.versions import Versions
-    from flowlog.streams.topology.definition import Definition
-    from flowlog.streams.topology.topology import Topology
+T = TypeVar("T")
 
 BATCH_RECORDS: Final = 1_000  # a worker that has so many to process has a backlog
 OFFSET_UNKNOWN: Final = -1001
+INTERRUPTED: Final = "UPGRADE_INTERRUPTED"
 
-TopicPart = tuple[str, int]
+OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
+"""Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row; or
+a `SentBy`)."""
+
+Refused = tuple[Exception, OutRow]
+"""A row that cannot be written (too large, for example), and the reason."""
+
+BY_KEY: Final = -1
+"""In place of a partition: it follows from the key. The number is librdkafka's."""
+
+
 GiveUp = Callable[[], bool]
 """Called while a commit waits for a broker; true ends the wait."""
 Work = Iterator[float]
@@ -47,15 +62,43 @@ class Committed:
     metadata: str | None
 
 
-@dataclass(slots=True)
-class Polled:
-    """Messages by partition, and the end offsets of the partitions that were read to their end.
+@dataclass(frozen=True, slots=True)
+class GroupTerms:
+    """What a member asks of its group.
 
-    A message has the methods of confluent-kafka's `Message`.
+    together: the sets of topics whose partitions of one number must go to one member.
+    tables: topics in which only a task's own commit counts, whatever offset a tool has set.
+    from_start: topics for which `auto.offset.reset` does not count.
+    connector_id: the client id, if it is a connector's member. Such a group has the classic protocol
+        and the assignor `roundrobin`, as in earlier releases.
     """
 
-    batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
-    ends: dict[TopicPart, int] = field(default_factory=dict)
+    group: str
+    topics: Sequence[str]
+    together: tuple[frozenset[str], ...] = ()
+    tables: Collection[str] = ()
+    from_start: Collection[str] = ()
+    connector_id: str = ""
+
+    @classmethod
+    def of(cls, topology: Topology) -> GroupTerms:
+        tables, topics = topology.table_topics(), topology.source_topics()
+        from_start = {*tables, *topology.matched_counts()}
+        return cls(topology.app, topics, topology.topic_sets(), tables, from_start)
+
+    def usable(self, entry: Committed) -> Committed:
+        if entry.topic in self.tables and decode_position(entry.metadata, entry.offset) is None:
+            return replace(entry, offset=OFFSET_UNKNOWN)
+        return entry
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterShape:
+    """`cluster_id` is "" if the cluster does not tell. A topic counts its least replicated partition."""
+
+    cluster_id: str
+    broker_count: int
+    replica_counts: Mapping[str, int]
 
 
 class CommitRefusedError(FlowlogError):
@@ -76,40 +119,17 @@ class SendError(FlowlogError):
         super().__init__(message, code="NOT_ALLOWED" if is_denial else "SEND_FAILED")
 
 
-class Clock(Protocol):
-    """The time, as a worker sees it."""
-
-    def now_ms(self) -> int:
-        """Milliseconds since 1970; it may jump."""
-        ...
-
-    def monotonic_s(self) -> float:
-        """Seconds since any moment, for timeouts; it never goes back."""
-        ...
-
-    def thread_time_s(self) -> float:
-        """The processor time that the calling thread has used."""
-        ...
-
-    def sleep(self, duration_s: float) -> None:
-        """Let time pass."""
-        ...
-
-
 class Background(Protocol):
     """`Work` that has been started."""
 
     def wake(self) -> None:
         """End its current pause, or else its next one."""
-        ...
 
     def wait_for(self, event: threading.Event, timeout_s: float | None = None) -> bool:
         """Wait until the work sets the event; False after the timeout."""
-        ...
 
-    def join(self) -> None:
-        """Wake it and wait for its end. The caller has told it to stop."""
-        ...
+    def join(self, timeout_s: float | None = None) -> bool:
+        """Wake it and wait for its end; False after the timeout. The caller has told it to stop."""
 
 
 class GroupListener(Protocol):
@@ -120,23 +140,19 @@ class GroupListener(Protocol):
 
         After a transient error it is called again.
         """
-        ...
 
     def on_assigned(self, partitions: Sequence[Committed]) -> Collection[TopicPart]:
         """Take the offsets of the whole tasks; return the partitions that must start paused."""
-        ...
 
     def on_revoked(self, partitions: Collection[TopicPart]) -> None:
         """The member may still commit these partitions, until it returns."""
-        ...
 
     def on_lost(self) -> None:
         """The group has gone on without this member."""
-        ...
 
 
 class GroupInput(Protocol):
-    """A member of the app's group. It reads committed records only."""
+    """A member of a consumer group. It reads committed records only."""
 
     is_assigned: bool
     poll_interval_s: float
@@ -148,70 +164,66 @@ class GroupInput(Protocol):
     @property
     def last_error_s(self) -> float:
         """When a broker was last unreachable; the worker's backlog is unknown at such times."""
-        ...
 
     def subscribe(self, listener: GroupListener) -> None:
         """Join the group."""
-        ...
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
         """Return up to about `limit` messages, waiting only for the first."""
-        ...
 
     def keep_alive(self) -> None:
         """Restart the poll interval without taking part in a rebalance."""
-        ...
 
     def pause(self, parts: Collection[TopicPart]) -> None:
         """Stop fetching these partitions."""
-        ...
 
     def resume(self, parts: Collection[TopicPart]) -> None:
         """Fetch them again. Their end is reported again too."""
-        ...
 
     def read_again(self, offsets: Mapping[TopicPart, int]) -> None:
         """Seek; `OFFSET_UNKNOWN` means where a partition without an offset starts."""
-        ...
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
         """The high watermarks as of each partition's last fetch; sends no request."""
-        ...
 
     def find_cut_off(self, parts: Collection[TopicPart], now_s: float) -> set[TopicPart]:
         """Called periodically with the fetched partitions: those whose leader is silent."""
-        ...
 
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         """A time at which the leader had no records beyond this result of `seen_ends`, or -inf."""
-        ...
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         """Have `confirmed_s` advance soon; does not block."""
-        ...
 
     def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         """The group's last commit. It fails while an open transaction holds one of the offsets."""
-        ...
 
     def member_id(self) -> str:
         """This member's id; "" before it has one. Thread-safe."""
-        ...
 
     def is_group_waiting(self) -> bool:
         """Whether a rebalance may need this member to poll, or has gone on without it."""
-        ...
 
     def rejoin(self) -> None:
         """Have new partitions assigned."""
-        ...
 
     def close(self) -> None:
         """Leave the group. Safe to call twice."""
-        ...
 
 
-class Output(Protocol):
+class Sender(Protocol):
+    """Where rows go."""
+
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
+        """Write rows; return those that the topic cannot take."""
+
+    def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
+        """Write rows to a partition."""
+
+
+class Output(Sender, Protocol):
     """Writes rows, and commits them with the input offsets.
 
     Its methods raise `CommitRefusedError` when the work since the last commit is lost.
@@ -220,203 +232,124 @@ class Output(Protocol):
     transactional_id: str
     """Empty without transactions."""
 
-    def send(self, topic: str, rows: Sequence[OutRow], partition: int = -1) -> Sequence[Refused]:
-        """Write rows; return those that the topic cannot take."""
-        ...
-
-    def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
-        """Write rows to a partition."""
-        ...
+    @property
+    def has_met_limit(self) -> bool:
+        """Whether a topic has rejected rows. After `roll_back`, `send` returns such rows."""
 
     def commit(self, offsets: Sequence[Committed], member: Any, give_up: GiveUp) -> bool:
         """Commit the rows and the offsets; False if `give_up` ended the wait for a broker.
 
         `member`: the `GroupInput` of the same transport.
         """
-        ...
 
     def roll_back(self) -> None:
         """Discard the rows sent since the last commit, as far as possible."""
-        ...
 
     def replace_failed_producer(self) -> None:
         """Recover from a failure. That also aborts the open transaction."""
-        ...
 
     def end_transaction_of(self, transactional_id: str) -> None:
         """End another worker's open transaction. If it is alive, it starts from its last commit."""
-        ...
 
     def is_expiring(self) -> bool:
         """Whether an open transaction has used up half of its time."""
-        ...
 
     def close(self) -> None:
         """Drop what is not committed."""
-        ...
 
 
-class PartitionReader(Protocol):
-    """Reads the committed records of some partitions, outside of any group."""
+class AdminTransaction(Protocol):
+    """Records, and the offsets of a group without members."""
 
-    def assign(self, offsets: Mapping[TopicPart, int]) -> None:
-        """Read only these partitions, from these offsets."""
-        ...
+    def write(self, part: Partition, row: OutRow) -> None: ...
 
-    def unassign(self, part: TopicPart) -> None:
-        """Stop reading one of them."""
-        ...
-
-    def poll(self, timeout_s: float, *, limit: int) -> Polled:
-        """Wait until it has `limit` messages, or the time is over.
-
-        An end is the last stable offset: an open transaction may hide later records.
-        """
-        ...
-
-    def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-        """See `GroupInput.seen_ends`."""
-        ...
-
-    def close(self) -> None:
-        """Close its connections."""
-        ...
+    def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
+        """Commit the records, and the offsets with their metadata."""
 
 
-class ClusterView(Protocol):
-    """Reads topics, offsets and commits. Open transactions do not hold it up."""
+class Admin(LogAccess, Protocol):
+    """Reads and changes topics and groups. Open transactions do not hold it up."""
 
-    def topic_names(self) -> Collection[str]:
-        """All topics."""
-        ...
+    def describe_cluster(self) -> ClusterShape: ...
+
+    def in_background(self, call: Callable[[], T]) -> Future[T]:
+        """Make requests without waiting for them."""
+
+    def reconnect(self) -> None:
+        """Call it after an error that may pass: a client may keep asking a broker that is gone."""
+
+    # Topics
+
+    def partition_counts(self) -> dict[str, int]:
+        """Of all topics that the ACLs show."""
+
+    def partitions(self, topics: Iterable[str]) -> list[Partition]:
+        """Of those of these topics that exist."""
+        counts = self.partition_counts()
+        return [Partition(name, n) for name in sorted(topics) for n in range(counts.get(name, 0))]
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
         """Those of these topics that exist."""
-        ...
 
-    def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
-        """From the first offset to the high watermark."""
-        ...
+    def refuse_hidden(self, names: Collection[str]) -> None:
+        """Raises NOT_ALLOWED if one of these unlisted topics may be hidden, and not absent."""
+
+    def topic_settings(self, name: str) -> Mapping[str, str]:
+        """Empty if the topic is missing or may not be described."""
+
+    def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None: ...
+
+    def delete_topic(self, name: str) -> None: ...
+
+    # Records
 
     def end_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         """The high watermarks."""
-        ...
 
-    def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
-        """Where a reader of committed records stops."""
-        ...
+    def offsets_at(self, parts: Collection[Partition], time_ms: int) -> dict[Partition, int]:
+        """The first offsets with this time or a later one; the end where there is none."""
 
-    def commits(self, group: str, parts: Collection[TopicPart]) -> Sequence[Committed]:
-        """A group's offsets for those of these partitions that have one. Task thread only."""
-        ...
+    def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
+        """Whether compaction has removed records between these offsets."""
+
+    def append(self, topic: str, rows: Sequence[OutRow]) -> None:
+        """Write to partition 0, and wait for the acknowledgement."""
+
+    def delete_records(self, before: Mapping[Partition, int]) -> None: ...
+
+    # Groups and transactions
+
+    def group_names(self) -> Collection[str]: ...
+
+    def describe_group(self, group: str) -> GroupDetail | None: ...
+
+    def members(self, group: str) -> tuple[GroupMember, ...]:
+        found = self.describe_group(group)
+        return () if found is None else found.members
+
+    def commits(
+        self, group: str, parts: Collection[TopicPart] | None = None
+    ) -> Sequence[Committed]:
+        """A group's offsets; by default all."""
 
     def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
         """What an app's tasks have committed."""
-        ...
+        found = ((one, decode_position(one.metadata, one.offset)) for one in self.commits(group))
+        return {(one.topic, one.partition): at for one, at in found if at is not None}
 
-    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
-        """A reader outside the group.
+    def set_offsets(
+        self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
+    ) -> None:
+        """Raises GROUP_NOT_EMPTY if the group has members."""
 
-        `is_strict`: its `poll` raises errors that may pass, instead of logging them.
-        """
-        ...
+    def delete_group(self, group: str) -> None:
+        """Raises GROUP_NOT_EMPTY or GROUP_NOT_FOUND."""
 
-    def close(self) -> None:
-        """Close the connections of `commits`."""
-        ...
+    def end_transaction_of(self, transactional_id: str) -> None:
+        """See `Output.end_transaction_of`."""
 
-
-class AppTopics(Protocol):
-    """The topics of a running app. Its checks raise when one was deleted, recreated or expanded."""
-
-    topology: Topology
-    """The app, with what earlier runs have decided for it."""
-    counts: dict[str, int]
-    """The partition counts; updated in place."""
-    ids: Mapping[str, str]
-    cluster_id: str
-    """Empty if the cluster does not tell."""
-    definition_id: str
-    """Of the app's `Definition`, which is in its definition log; "" if it needs none."""
-
-    def find_definition(self, definition_id: str) -> Definition | None:
-        """The definition that a commit names; None if the log has lost it. It may read the log."""
-        ...
-
-    def check(self) -> None:
-        """Check now."""
-        ...
-
-    def maybe_check(self) -> None:
-        """Check periodically, without blocking."""
-        ...
-
-    def check_before_commit(self) -> None:
-        """Check that no key has moved to a new partition."""
-        ...
-
-    def take_growth(self) -> bool:
-        """Whether there are new partitions since the last call."""
-        ...
-
-    def check_gap(self, part: TopicPart, offset: int, messages: Sequence[Any]) -> None:
-        """These messages came when `offset` was expected: report rows lost to compaction."""
-        ...
-
-    def maybe_trim(self, tasks: Sequence[Any]) -> None:
-        """Periodically delete what these tasks have consumed of their repartition topics."""
-        ...
-
-
-class TopicMatches(Protocol):
-    """The topics that match an app's patterns; see `MatchWatch`."""
-
-    @property
-    def has_changed(self) -> bool:
-        """Whether the worker has to end its session, and start another."""
-        ...
-
-    def start(self) -> Topology:
-        """The topology with the topics that match now."""
-        ...
-
-    def refresh(self) -> bool:
-        """Look now; return `has_changed`."""
-        ...
-
-    def startable(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
-        """The assigned partitions whose tasks may start."""
-        ...
-
-    def check_commit(self) -> None:
-        """Raises CommitRefusedError if a topic is gone."""
-        ...
-
-    def close(self) -> None:
-        """Stop looking."""
-        ...
-
-
-class VersionStore(Protocol):
-    """Says which version of an app is live; see `VersionLog`."""
-
-    versions: Versions
-
-    def refresh(self) -> Versions:
-        """Read to the current end."""
-        ...
-
-    def poll(self) -> Versions:
-        """What has arrived so far; does not block."""
-        ...
-
-    def append(self, entry: Versions) -> bool:
-        """Append an entry; return whether it took effect."""
-        ...
-
-    def close(self) -> None:
-        """Close the connection."""
-        ...
+    def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
+        """It aborts the group's earlier one, whose user gets the code `INTERRUPTED`."""
 
 
 class Transport(Protocol):
@@ -425,41 +358,24 @@ class Transport(Protocol):
     @property
     def settings(self) -> ClientSettings:
         """What the user has chosen."""
-        ...
 
     @property
     def clock(self) -> Clock:
         """The worker's clock."""
-        ...
 
     def start(self, name: str, work: Work) -> Background:
         """Run work beside the tasks."""
-        ...
 
-    def open_calls(self) -> CallPool:
-        """Where the calls of async steps run."""
-        ...
-
-    def open_view(self, *, is_quick: bool = False) -> ClusterView:
+    def open_admin(self, *, is_quick: bool = False) -> Admin:
         """`is_quick`: it times out soon, for requests that hold up the tasks."""
-        ...
 
-    def open_versions(self, app: str) -> VersionStore:
-        """`app`: the name without a version."""
-        ...
+    def open_output(
+        self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
+    ) -> Output:
+        """A broker that is away is waited for until `stop` is set.
 
-    def open_matches(self, topology: Topology) -> TopicMatches:
-        """Nothing connects yet."""
-        ...
+        `fixed_id`: the transactional id, which fences its last user; a new one if empty.
+        """
 
-    def prepare_topics(self, topology: Topology, *, partitions: int | None) -> AppTopics:
-        """Check that the app fits what it has stored, create its missing topics, and log its definition."""
-        ...
-
-    def open_output(self, app: str, *, is_transactional: bool, stop: threading.Event) -> Output:
-        """A broker that is away is waited for until `stop` is set."""
-        ...
-
-    def open_input(self, topology: Topology, stop: threading.Event) -> GroupInput:
+    def open_input(self, terms: GroupTerms, stop: threading.Event) -> GroupInput:
         """A member that has not joined yet."""
-        ...

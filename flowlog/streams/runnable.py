@@ -1,9 +1,10 @@
-"""What the runtime needs of an app; the app itself is built on top of the runtime."""
+"""What the runtime needs of an app."""
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Any, Protocol
 
+from flowlog.errors import ConfigError
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.topology.topology import Topology
 
@@ -38,3 +39,14 @@ class RunnableApp(Protocol):
     def set_query_service(self, queries: QueryService | None) -> None:
         """Route the app's table queries to `queries`; None when the app stops running."""
         ...
+
+
+def check_part(app: RunnableApp, given: Any, kind: Any, what: str) -> None:
+    """Raises ConfigError unless it is a topic, table or aggregate of this class and app."""
+    if isinstance(given, str):
+        raise ConfigError(
+            f"expected {what.rstrip(',')} as an object, not the name {given!r}",
+            hint="pass what the app's declaration returned, such as app.topic(...) or app.table(...)",
+        )
+    if not isinstance(given, kind) or given._app is not app:
+        raise ConfigError(f"{given!r} is not {what} of {app.name}")

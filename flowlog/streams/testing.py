@@ -13,33 +13,33 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
-from flowlog.running.client import Client
 from flowlog.streams.api.decorators import TopicTable
-from flowlog.streams.api.event_sourcing import Aggregate
+from flowlog.streams.api.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.api.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.connection.attached import attach, detach
-from flowlog.streams.connection.commands import HistoryEntry, Outcome
+from flowlog.streams.connection.commands import HistoryEntry, Outcome, commands_of
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
+from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
-from flowlog.streams.runtime.memory.letters import MemoryLetters
+from flowlog.streams.runnable import check_part
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
 from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
-from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
+from flowlog.streams.topology.nodes.cron import clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topics import Topic
 
 if TYPE_CHECKING:
-    from flowlog.streams.api.app import App
+    from flowlog.streams.api.app import DeclaredApp
     from flowlog.streams.connectors.protocols import Sink
 
 K = TypeVar("K")
@@ -60,7 +60,7 @@ class TopologyTestDriver:
 
     def __init__(
         self,
-        app: App,
+        app: DeclaredApp,
         *,
         partitions: int = 1,
         now_ms: int = START_MS,
@@ -81,7 +81,7 @@ class TopologyTestDriver:
         self._stack.enter_context(self._app._registry.in_memory(self._schemas))
         self._worker.start()
         self._attach()
-        has_cron = any(isinstance(node, CronNode) for _, node in self._worker.topology.stores())
+        has_cron = any(node.is_clock for _, node in self._worker.topology.stores())
         # A cron stores the time of its first start. A backfill has to find that nothing came before.
         if has_cron or any(task.backfills.pending for task in self._worker.running().values()):
             self._worker.run()
@@ -161,8 +161,10 @@ class TopologyTestDriver:
         expected_version: int | None = None,
     ) -> Outcome[V]:
         """Like `Aggregate.execute`. The commands of process managers are decided too."""
-        client = Client(self._app, self._connection)
-        return client.execute(aggregate, key, command, id=id, expected_version=expected_version)
+        check_part(self._app, aggregate, Aggregate, "an aggregate")
+        calls = commands_of(self._connection, aggregate._node)
+        request = calls.request(key, command, id, expected_version)
+        return calls.execute(request, to_ms(TIMEOUT) / 1000)
 
     def state(
         self,
@@ -177,7 +179,8 @@ class TopologyTestDriver:
 
     def history(self, aggregate: Aggregate[K, Any], key: K) -> list[HistoryEntry]:
         """Like `Aggregate.history`."""
-        return list(Client(self._app, self._connection).history(aggregate, key))
+        check_part(self._app, aggregate, Aggregate, "an aggregate")
+        return list(commands_of(self._connection, aggregate._node).history(key))
 
     def duplicate_last(self) -> None:
         """Write the last record once more, as a producer without idempotence may."""
@@ -279,7 +282,7 @@ class TopologyTestDriver:
         """
         return [
             letter
-            for letter in MemoryLetters(self._worker.cluster, self._worker.topology).read()
+            for letter in self._letters().read()
             if step in (None, letter.step) and (settled or not letter.is_settled)
         ]
 
@@ -294,8 +297,15 @@ class TopologyTestDriver:
         """Give letters up, as `flowlog dlq drop` does. Returns them with their new `state`."""
         return self._ask(letters, "dropped")
 
+    def _letters(self) -> AppLetters:
+        return AppLetters(self._worker.admin, self._worker.topology.app, self._worker.topology)
+
     def _ask(self, letters: Sequence[Letter], state: Literal["waiting", "dropped"]) -> list[Letter]:
-        store = MemoryLetters(self._worker.cluster, self._worker.topology)
+        for letter in letters:
+            if not isinstance(letter, Letter):
+                hint = "t.replay(*t.dead_letters())"
+                raise ConfigError(f"{letter!r:.60} is not a dead letter", hint=hint)
+        store = self._letters()
         store.ask(letters, state)
         self._work()
         return store.outcomes(letters)
@@ -379,7 +389,7 @@ class TopologyTestDriver:
             self._worker.commit()
         self._work()
 
-    def deploy(self, app: App, *, resources: Fakes | None = None) -> None:
+    def deploy(self, app: DeclaredApp, *, resources: Fakes | None = None) -> None:
         """Go on with changed code, on the same topics and state. Its backfills run before it returns.
 
         From then on, use the topics and tables of the new app.

@@ -1,7 +1,8 @@
 """Several workers of an app in one thread, with faults. A seed decides everything.
 
 The workers run the real loop on a cluster in memory. They start, stop, die and freeze, also in the
-middle of a commit; commits are refused, and state folders are lost. Time is virtual.
+middle of a commit; commits are refused, and state folders are lost. Time is virtual. The real
+connector loops and commands can run beside them, and die too.
 """
 
 from __future__ import annotations
@@ -16,22 +17,24 @@ from itertools import count
 from math import inf
 from typing import Final, Literal, get_args
 
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import NotHereError, StateError, TableMovingError
-from flowlog.streams.ports import CommitRefusedError
+from flowlog.streams.ports import BY_KEY, Admin, CommitRefusedError, OutRow
 from flowlog.streams.queries.local import LocalTables, ReadOptions
 from flowlog.streams.queries.query import Page, Query
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
-from flowlog.streams.transports.memory.admin import create_topics
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed, Point
+
+from .commands import SimulatedCommand
 
 WORKERS_MAX: Final = 3
 STEPS_S: Final = (0.002, 0.002, 0.03, 0.12)
@@ -43,6 +46,12 @@ QUIET_S: Final = 1.5
 SETTLE_MAX_S: Final = 300.0
 FREEZES_S: Final = (0.3, 2.0, 6.0)
 """Shorter than any wait of a task, shorter than a session's timeout, and longer."""
+_LOCKED_OUT: Final = {
+    "APP_REPLACED": "is replaced",
+    "APP_NOT_REBUILT": "is abandoned",
+    "RESET_UNFINISHED": "meets a reset",
+}
+"""The errors with which commands end workers."""
 
 Fault = Literal["dies", "freezes", "is refused"]
 """What can happen to a worker within a step."""
@@ -90,12 +99,15 @@ class WorkerSimulation:
         *,
         clock: VirtualClock | None = None,
         faults: Faults | None = None,
+        runs_connectors: bool = False,
     ) -> None:
         """The app's topics exist at once; no worker runs yet."""
         self.random = random.Random(seed)
         self.cluster = MemoryCluster(clock, is_incremental=self._chance(0.6))
         self.on_switch: Callable[[MemoryWorker | None], None] = lambda worker: None
         """Called with the worker whose code runs from now on."""
+        self.dies_at: Callable[[Point], bool] = lambda point: False
+        """Asked at each point of each worker: true kills it there."""
         self.events: list[str] = []
         """What happened, for a report."""
         self.fault_counts: Counter[str] = Counter()
@@ -112,6 +124,10 @@ class WorkerSimulation:
         self._planned: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
         self.tables = _AnyWorkersTables(self)
+        self._runs_connectors = runs_connectors
+        self._commands: list[SimulatedCommand] = []
+        self.admin = MemoryAdmin(self.cluster)
+        prepare_topics(self.admin, app.topology(), partitions=app.partitions)
         self.add_version(app)
 
     def add_version(self, app: RunnableApp) -> None:
@@ -119,12 +135,13 @@ class WorkerSimulation:
         self._apps.append(app)
         first = WORKERS_MAX * (len(self._apps) - 1)
         self._slots += [_Slot(f"worker {first + n}", app) for n in range(WORKERS_MAX)]
-        create_topics(self.cluster, app.topology(), app.partitions or 1)
         app.set_query_service(self.tables)
 
     def close(self) -> None:
         """End all workers."""
         self._fault_rate, self._next_fault = 0, None
+        for command in self._commands:
+            command.kill()
         for slot in self._slots:
             self._kill(slot)
         for app in self._apps:
@@ -149,6 +166,30 @@ class WorkerSimulation:
             self.plan(self.random.uniform(0, 3), end)
             self.fault_counts["aborted input" if is_aborted else "open input"] += 1
 
+    # Commands
+
+    def command(
+        self, run: Callable[[Admin], object], *, dies_after: int | None = None
+    ) -> SimulatedCommand:
+        """Start a command beside the workers. It dies after so many changes to the cluster."""
+        self._commands.append(command := SimulatedCommand(self.cluster, run, self.plan, dies_after))
+        return command
+
+    def finish(self, command: SimulatedCommand) -> object:
+        """Run until the command has ended; return its result, or raise its error."""
+        end_s = self._clock.now_s + SETTLE_MAX_S
+        while not command.outcome.done():
+            if self._clock.now_s > end_s:
+                raise NotSettledError("the command does not end")
+            self.run_for(0.1)
+        return command.outcome.result()
+
+    def use_outside(self) -> None:
+        """For a test's sources and sinks: a fault may strike their worker here."""
+        assert self._current is not None
+        assert self._current.worker is not None
+        self._current.worker.machine.at("outside")
+
     # Running
 
     def start_workers(self, count: int) -> None:
@@ -157,10 +198,10 @@ class WorkerSimulation:
             if slot.worker is None:
                 self._start(slot)
 
-    def stop_workers(self) -> None:
-        """Stop or kill each worker."""
+    def stop_workers(self, app: RunnableApp | None = None) -> None:
+        """Stop or kill each worker, or each of one version."""
         for slot in self._slots:
-            if slot.worker is not None:
+            if slot.worker is not None and app in (None, slot.app):
                 self.random.choice((self._stop, self._kill))(slot)
 
     def disturb(self, duration_s: float, fault_count: float) -> None:
@@ -247,11 +288,12 @@ class WorkerSimulation:
         try:
             action()
         except StateError as error:
-            if error.code != "APP_REPLACED":
+            if error.code not in _LOCKED_OUT:
                 raise
-            self._note(slot, "is replaced")
+            self._note(slot, _LOCKED_OUT[error.code])
             slot.worker = None
-            self._slots.remove(slot)
+            if error.code != "RESET_UNFINISHED":  # Nobody starts this version again.
+                self._slots = [x for x in self._slots if x.app is not slot.app or x.worker]
         finally:
             self._current, slot.is_in_step = before, False
             self.on_switch(before.worker if before else None)
@@ -262,6 +304,8 @@ class WorkerSimulation:
         sessions = self.sessions()
         if not sessions or len(sessions) < len(self._workers()):
             return "a worker is starting"
+        if not all(session.has_joined for session in sessions):
+            return "a worker waits for a snapshot"
         if any(worker.machine.silent_since_s < inf for worker in self._workers()):
             return "a worker is frozen"
         is_stable = all(self.cluster.group(one.topology.app).is_stable for one in sessions)
@@ -276,6 +320,10 @@ class WorkerSimulation:
             return "a task is being restored"
         if any(one.transaction for one in self.cluster.producers.values()):
             return "a transaction is open"
+        if any(x.state == "retrying" for w in self._workers() for x in w.connectors.statuses()):
+            return "a connector is retrying"
+        if not all(group.is_settled for group in self.cluster.groups.values()):
+            return "a connector's group is rebalancing"
         parts = {part for session in sessions for part in session.tasks.running_parts()}
         topics = sessions[0].topology.source_topics()
         if len(parts) < sum(len(self.cluster.topics[name]) for name in topics):
@@ -313,8 +361,10 @@ class WorkerSimulation:
 
     def _at(self, slot: _Slot, worker: MemoryWorker, point: Point) -> None:
         """A worker is at a point within its step."""
-        fault = None
-        if self._next_fault is not None and self._next_fault[0] == point:
+        fault: Fault | None = None
+        if self.dies_at(point):
+            fault = "dies"
+        elif self._next_fault is not None and self._next_fault[0] == point:
             fault, self._next_fault = self._next_fault[1], None
         elif self._fault_rate and self._chance(self._fault_rate / (4 if point == "sent" else 1)):
             self._fault_rate *= 0.7
@@ -346,7 +396,13 @@ class WorkerSimulation:
             self._note(slot, "loses its state folder")
             slot.disk.wipe()
         self._note(slot, "starts")
-        worker = MemoryWorker(slot.app, self.cluster, slot.disk, standbys=self._keeps_standbys)
+        worker = MemoryWorker(
+            slot.app,
+            self.cluster,
+            slot.disk,
+            standbys=self._keeps_standbys,
+            runs_connectors=self._runs_connectors,
+        )
         worker.machine.at = lambda point: self._at(slot, worker, point)
         if self._faults.slows_workers:
             slot.step_s, call_s = self.random.choice(STEPS_S), self.random.choice(CALLS_S)

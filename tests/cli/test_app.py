@@ -25,6 +25,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control import reset
 from flowlog.streams.control.starting import check_start
 from flowlog.streams.runtime.worker import Worker
+from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -235,7 +236,7 @@ def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
         wait_until(holds(module.totals, "ada", {"total": total}), what="summed again")
 
 
-@pytest.mark.parametrize("failing", ["delete_topic", "alter_offsets"])
+@pytest.mark.parametrize("failing", ["delete_topic", "set_offsets"])
 @pytest.mark.thorough
 def test_no_worker_starts_after_an_interrupted_reset_and_a_second_one_ends_it(
     shop: Shop, run: Run, ask: Ask, monkeypatch: pytest.MonkeyPatch, failing: str
@@ -246,7 +247,7 @@ def test_no_worker_starts_after_an_interrupted_reset_and_a_second_one_ends_it(
         wait_until(holds(module.totals, "ada", {"total": 1}), what="summed")
     command = "-b", shop.bootstrap, "app", "reset", shop.name, "--yes"
     with monkeypatch.context() as patch:
-        patch.setattr(reset, failing, Mock(side_effect=ClientError("no", code="TIMED_OUT")))
+        patch.setattr(KafkaAdmin, failing, Mock(side_effect=ClientError("no", code="TIMED_OUT")))
         assert "run the reset again" in run(*command, "--own-topics", "skip")[2]
     with pytest.raises(FlowlogError) as caught:
         shop.run_until_it_stops()

@@ -32,9 +32,15 @@ from flowlog.client.cluster_admin import (
 )
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address, ClientSettings
-from flowlog.streams.activity.report import ErrorReport, Graph, GraphStep, TaskReport, WorkerReport
+from flowlog.streams.activity.report import (
+    STUCK,
+    ErrorReport,
+    Graph,
+    GraphStep,
+    TaskReport,
+    WorkerReport,
+)
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
-from flowlog.streams.runtime.readiness import STUCK
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.security.secured import Keys
 from tests.console.world import broker_with_set_aside_records

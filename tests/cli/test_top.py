@@ -24,6 +24,7 @@ from flowlog.streams.activity import reading
 from flowlog.streams.activity.reading import find_apps, read_app, read_worker
 from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.activity.summary import AppActivity, WorkerActivity
+from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 
@@ -128,12 +129,12 @@ def test_a_worker_that_cannot_be_read_is_named_as_such(flowlog_broker, tmp_path)
     app, cluster = five_steps(print), cluster_of(flowlog_broker)
 
     def statuses():
-        return [worker.status for worker in read_app(cluster, app.name).workers]
+        return [worker.status for worker in read_app(admin_of(cluster), app.name).workers]
 
     with running(app, flowlog_broker, tmp_path, 0) as worker:
         wait_until(lambda: statuses() == ["ok"], what="found")
         worker.worker._server.stop()
-        [found] = read_app(cluster, app.name).workers
+        [found] = read_app(admin_of(cluster), app.name).workers
         assert (found.status, "does not respond" in found.problem) == ("unreachable", True)
     worker = RunningWorker(app, flowlog_broker.bootstrap, tmp_path, http=None)
     worker.is_ready = worker.worker.is_ready
@@ -155,7 +156,7 @@ def test_each_of_several_processes_is_found_and_scraped(flowlog_broker, tmp_path
     addresses = {f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"}
 
     def found():
-        return {one.address for one in read_app(cluster, name).workers if one.report}
+        return {one.address for one in read_app(admin_of(cluster), name).workers if one.report}
 
     with subprocess.Popen(command, cwd=tmp_path) as process:
         try:

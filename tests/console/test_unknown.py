@@ -30,9 +30,8 @@ from flowlog.console.sample import GroupSample, Lag
 from flowlog.console.sampler import _numbers
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.connector_status import ConnectorStatus
-from flowlog.streams.activity.report import WorkerReport
+from flowlog.streams.activity.report import STUCK, WorkerReport
 from flowlog.streams.activity.summary import WorkerActivity, summarize
-from flowlog.streams.runtime.readiness import STUCK
 from tests.console.world import broker_with_set_aside_records, write
 
 pytestmark = pytest.mark.e2e

@@ -23,8 +23,9 @@ from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.reset import compacted
+from flowlog.streams.control.offset_checks import missing_input
 from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
@@ -88,7 +89,11 @@ def test_a_changelog_that_is_not_compacted_is_refused_and_its_loss_is_logged(
     assert app.refusal() == "TOPIC_MISCONFIGURED"
     delete_records(app.cluster, {Partition(app.changelog, 0): 1})
     alter_settings(*topic, to_set={"cleanup.policy": "compact"})
-    assert compacted(app.cluster, [app.name, app.changelog]) == [app.changelog]
+    reader, topics = fl.App("reader"), [app.name, app.changelog]
+    for topic in topics:
+        reader.topic(topic, value=bytes).to("out")
+    notes = missing_input(admin_of(app.cluster), topics, reader.topology())
+    assert [note.split()[0] for note in notes if "is compacted" in note] == [app.changelog]
     assert "lacks the rows" not in caplog.text
     with app.worker("second"):
         assert "table seen lacks the rows" in caplog.text
@@ -148,7 +153,7 @@ def test_a_topic_that_differs_from_its_config_is_reported(
     create_topic(cluster, NewTopic(name, 1))
     app, config = fl.App(name), {"retention.ms": "-1"}
     app.topic(name, value=int, config=config).to(app.topic(f"{name}-out", value=int, config=config))
-    prepare_topics(cluster, app.topology())
+    prepare_topics(admin_of(cluster), app.topology())
     [warning] = [line for line in caplog.messages if "config=" in line]
     assert f"topics alter {name} -s retention.ms=-1" in warning
 

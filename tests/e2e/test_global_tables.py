@@ -27,7 +27,7 @@ pytestmark = pytest.mark.e2e
 
 def reader_of(cluster: Cluster, rows: global_tables.GlobalRows) -> global_tables.GlobalReader:
     transport = KafkaTransport(cluster.settings)
-    return global_tables.GlobalReader(transport, transport.open_view(), rows)
+    return global_tables.GlobalReader(transport, transport.open_admin(), rows)
 
 
 def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(

@@ -23,8 +23,9 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.control.app_acls import app_acls
-from flowlog.streams.control.control_log import append_to_log
+from flowlog.streams.control.control_log import ControlLog
 from flowlog.streams.control.key_spelling import spelling_topic
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.upgrade_transaction import transaction
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
@@ -286,7 +287,7 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
     with transaction(cluster, "shop") as writes:
         writes.write(Partition("orders", 0), None, b"1", 0)
         writes.commit({Partition("orders", 0): (0, "")})
-    append_to_log(cluster, spelling_topic("shop"), b"{}")
+    ControlLog(admin_of(cluster), spelling_topic("shop"), dict).append({})
 
     if isinstance(kafka, KafkaNode):
         denied = re.findall(

@@ -17,6 +17,7 @@ import flowlog as fl
 from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.streams.ports import GroupTerms
 from flowlog.streams.transports.direct.group_input import DirectInput
 from flowlog.streams.transports.kafka.group_protocol import GroupProtocol
 from flowlog.streams.transports.kafka.group_reader import GroupReader
@@ -126,7 +127,9 @@ def test_a_keep_alive_while_partitions_are_revoked_does_not_abort_the_process(
     app = fl.App(name)
     app.topic(name, value=int).to(f"{name}-out")
     cluster = Cluster(ClientSettings(flowlog_broker.bootstrap))
-    reader = GroupReader(cluster, GroupProtocol.CLASSIC, app.topology(), threading.Event())
+    reader = GroupReader(
+        cluster, GroupProtocol.CLASSIC, GroupTerms.of(app.topology()), threading.Event()
+    )
     reader.subscribe(Mock(before_assigned=list, on_assigned=lambda _: (), on_revoked=on_revoked))
     on_revoked.side_effect = lambda _: reader.keep_alive()
     with closing(reader):

@@ -22,9 +22,9 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.control import trimming
+from flowlog.streams.control import app_topics
 from flowlog.streams.control.topics import prepare_topics
-from flowlog.streams.stored.positions import committed_positions
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka import commit_throttle
 from flowlog.streams.transports.kafka.leader_watch import LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
@@ -77,7 +77,9 @@ class Shop:
         worker.wait_until(lambda: worker.table("totals") == {"all": total}, f"a total of {total}")
 
     def create_topics(self, app):
-        prepare_topics(Cluster(ClientSettings(self.proxy.bootstrap)), app.topology(), partitions=1)
+        prepare_topics(
+            admin_of(Cluster(ClientSettings(self.proxy.bootstrap))), app.topology(), partitions=1
+        )
 
 
 @pytest.fixture
@@ -160,7 +162,7 @@ def test_commits_hold_no_topic_id_where_the_broker_has_none(shop):
     with shop.worker(CLASSIC) as worker:
         shop.order(1)
         shop.expect(worker, 1)
-    assert {one.topic_id for one in committed_positions(shop.cluster, shop.name).values()} == {""}
+    assert {one.topic_id for one in admin_of(shop.cluster).positions(shop.name).values()} == {""}
 
 
 # Slow brokers
@@ -334,7 +336,7 @@ def test_a_denied_delete_records_is_reported_once_and_the_app_goes_on(shop, monk
         denials.append(response := send())
         return with_error(response, ErrorCode.topic_authorization_failed)
 
-    monkeypatch.setattr(trimming, "INTERVAL_S", 0)
+    monkeypatch.setattr(app_topics, "TRIM_S", 0)
     shop.proxy.rules[DELETE_RECORDS] = deny
     with shop.worker() as worker:
         for total in (1, 2, 3):

@@ -12,7 +12,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import add_partitions
-from flowlog.streams.control import topics
+from flowlog.streams.control import app_topics
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
 
@@ -20,7 +20,7 @@ from tests.e2e.running_worker import RunningWorker, producing, read_committed
 def test_records_go_to_the_chosen_partition_also_after_the_topic_has_grown(
     flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(topics, "WATCH_S", 0.1)
+    monkeypatch.setattr(app_topics, "WATCH_S", 0.1)
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     app = fl.App(name, partitions=2)
     out = app.topic(f"{name}-out", value=int, partitioner=lambda key, value, count: count - 1)

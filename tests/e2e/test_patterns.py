@@ -16,7 +16,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete_topic
 from flowlog.streams.control import matches
-from flowlog.streams.stored.positions import committed_positions
+from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.waiting import wait_until
 
@@ -63,7 +63,7 @@ class Clicks:
         wait_until(is_counted, what="counted", deadline_s=60)
 
     def position(self, region: str) -> Any:
-        return committed_positions(self.cluster, self.name).get((f"{self.name}-{region}", 0))
+        return admin_of(self.cluster).positions(self.name).get((f"{self.name}-{region}", 0))
 
     def values(self, topic: str) -> list[int]:
         return [int(one.value()) for one in read_committed(self.bootstrap, f"{self.name}-{topic}")]

@@ -17,7 +17,8 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.control.version_log import VersionLog
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -99,7 +100,7 @@ class Shop:
     def step(self) -> str:
         """Of the rebuild; "live" once the new version is."""
         cluster = Cluster(ClientSettings(bootstrap=self.bootstrap))
-        versions = VersionLog(cluster, self.name).refresh()
+        versions = VersionLog(admin_of(cluster), self.name).refresh()
         return "live" if versions.live == 2 else versions.step
 
     def topics(self) -> set[str]:

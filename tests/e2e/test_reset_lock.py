@@ -8,12 +8,14 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.control import reset, reset_lock
-from flowlog.streams.control.control_log import append_to_log
-from flowlog.streams.control.reset import ResetPlan, execute_reset
+from flowlog.streams.control import reset_lock
+from flowlog.streams.control.control_log import ControlLog
+from flowlog.streams.control.reset import ResetPlan, apply_reset
 from flowlog.streams.control.reset_lock import ResetLock
 from flowlog.streams.errors import StateError
 from flowlog.streams.topology.names import reset_topic
+from flowlog.streams.transports.direct.transport import admin_of
+from flowlog.streams.transports.kafka.admin import KafkaAdmin
 
 pytestmark = pytest.mark.thorough
 
@@ -33,10 +35,10 @@ class Resets:
             create_topic(self.cluster, NewTopic(topic, 1, -1, {}))
 
     def run(self):
-        execute_reset(self.cluster, ResetPlan(self.app, self.changelogs, (), {}, (), ()))
+        apply_reset(admin_of(self.cluster), ResetPlan(self.app, self.changelogs, (), {}, (), ()))
 
     def lock(self):
-        lock = ResetLock(self.cluster, self.app, topics=self.changelogs, rewritten=())
+        lock = ResetLock(admin_of(self.cluster), self.app, topics=self.changelogs, rewritten=())
         lock.wait_until_free()
         return lock
 
@@ -92,7 +94,7 @@ def test_a_reset_takes_over_from_one_that_died(resets):
 
 def test_a_paused_reset_does_not_delete_what_workers_wrote_after_the_next_one(resets):
     resets.patch.setattr(reset_lock, "LEASE_S", 0)
-    resets.after_next(reset, "delete_topic", lambda: (resets.run(), resets.start_worker()))
+    resets.after_next(KafkaAdmin, "delete_topic", lambda: (resets.run(), resets.start_worker()))
     assert refusal(resets.run) == "RESET_RUNS"
     assert resets.topics() == set(resets.changelogs)
 
@@ -102,7 +104,7 @@ def test_a_reset_that_failed_is_run_again_without_waiting(resets, error):
     def fail():
         raise error
 
-    resets.after_next(reset, "delete_topic", fail)
+    resets.after_next(KafkaAdmin, "delete_topic", fail)
     with pytest.raises(type(error)):
         resets.run()
     assert resets.topics() == {resets.changelogs[1], reset_topic(resets.app)}
@@ -111,6 +113,7 @@ def test_a_reset_that_failed_is_run_again_without_waiting(resets, error):
 
 
 def test_an_unfinished_reset_of_the_second_release_is_run_again(resets):
-    append_to_log(resets.cluster, reset_topic(resets.app), b'{"topics":[],"rewritten":[]}')
+    log = ControlLog(admin_of(resets.cluster), reset_topic(resets.app), dict)
+    log.append({"topics": [], "rewritten": []})
     resets.run()
     assert resets.topics() == set()

@@ -19,10 +19,11 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.definition_log import read_definitions
+from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.logs import VersionLog, read_definitions
 from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.version_log import VersionLog
 from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
@@ -188,7 +189,7 @@ def test_a_deleted_definition_log_is_written_again_by_the_previous_code(shop):
     for names in ["seen"], ["seen"], ["seen", "more"]:
         deploy(*names)
         shop.count_to(2)
-    logged = read_definitions(shop.cluster, shop.name)
+    logged = read_definitions(admin_of(shop.cluster), shop.name)
     assert [list(one.stores) for one in logged] == [["seen"], ["seen", "more"]]
 
 
@@ -199,7 +200,7 @@ def test_a_rebuild_compares_with_the_live_definition_and_needs_it(shop):
     shop.count_to(2)
     new = fl.App(shop.name, version=2)
     new.topic(shop.name, value=int).count(name="closed", window=fl.tumbling("5m"), emit="close")
-    rebuild = Rebuild(shop.cluster, new.topology(), shop.folder, print)
+    rebuild = Rebuild(admin_of(shop.cluster), new.topology(), shop.folder, print)
     with pytest.raises(FlowlogError, match="twice or never"):
         rebuild.plan()
     delete_topic(shop.cluster, definition_topic(shop.name))
@@ -210,10 +211,10 @@ def test_a_rebuild_compares_with_the_live_definition_and_needs_it(shop):
 def test_a_running_worker_finds_the_definition_of_one_that_started_later(shop):
     transport = KafkaTransport(shop.cluster.settings)
     shop.source.count(name="seen")
-    first = transport.prepare_topics(shop.app.topology(), partitions=1)
+    first = AppTopics(transport.open_admin(), shop.app.topology(), partitions=1)
     shop.deploy().count(name="seen")
     shop.source.count(name="more")
-    later = transport.prepare_topics(shop.app.topology(), partitions=1)
+    later = AppTopics(transport.open_admin(), shop.app.topology(), partitions=1)
     assert list(first.find_definition(later.definition_id).stores) == ["seen", "more"]
     assert first.find_definition("lost.id") is None
 
@@ -223,7 +224,7 @@ def test_a_definition_of_a_later_release_is_refused_and_other_records_are_skippe
     create_topic(shop.cluster, NewTopic(definition_topic(shop.name), 1, -1, {}))
     with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
         writer.write(OutgoingRecord(None, b"?"))
-    assert read_definitions(shop.cluster, shop.name) == ()
+    assert read_definitions(admin_of(shop.cluster), shop.name) == ()
     assert "is not a definition" in caplog.text
     with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
         writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"3"),)))
@@ -268,7 +269,7 @@ def test_commits_of_a_later_release_are_refused_and_kept(shop):
 
 
 def test_a_version_log_of_a_later_release_is_refused(shop):
-    versions = VersionLog(shop.cluster, shop.name)
+    versions = VersionLog(admin_of(shop.cluster), shop.name)
     assert versions.append(versions.versions.then())
     with RecordWriter(shop.cluster, versions.topic) as writer:
         writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"3"),)))

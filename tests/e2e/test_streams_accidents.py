@@ -23,15 +23,14 @@ from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
-from flowlog.streams.control.inventory import take_inventory
-from flowlog.streams.control.reset import execute_reset, plan_reset
+from flowlog.streams.control.reset import apply_reset, plan_reset, survey_reset
 from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.restoring import restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.changelog import Restoring
-from flowlog.streams.stored.positions import committed_positions
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka import sender
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
@@ -114,7 +113,7 @@ def test_topics_of_tables_keep_every_key(
 
     create_topic(cluster, NewTopic(f"{name}-countries", 1, settings={"retention.ms": "1000000"}))
 
-    prepare_topics(cluster, app.topology())
+    prepare_topics(admin_of(cluster), app.topology())
 
     def policy(topic: str) -> str | None:
         settings = describe_settings(cluster, ResourceKind.TOPIC, f"{name}-{topic}")
@@ -427,7 +426,7 @@ def test_what_a_running_app_gets_partition_by_partition_is_not_late(
     ).to(f"{name}-closed")
 
     def are_idle() -> bool:
-        positions = committed_positions(cluster, name)
+        positions = admin_of(cluster).positions(name)
         return all(
             (f"{name}-events", partition) in positions
             and positions[f"{name}-events", partition].is_idle
@@ -481,12 +480,10 @@ def test_a_reset_to_the_end_keeps_the_rows_of_a_derived_table(
 ) -> None:
     app, cluster = fl.App(name, partitions=1), Cluster(ClientSettings(bootstrap=bootstrap))
     app.table(f"{name}-numbers", value=int).filter(bool, name="kept")
-    prepare_topics(cluster, topology := app.topology())
+    prepare_topics(admin_of(cluster), topology := app.topology())
     send_numbers(bootstrap, name, [7])
-    inventory, end = take_inventory(cluster, name, topology), Position(Anchor.END)
-    execute_reset(
-        cluster, plan_reset(cluster, inventory, end, topology=topology, state_dir=tmp_path)
-    )
+    admin, end = admin_of(cluster), Position(Anchor.END)
+    apply_reset(admin, plan_reset(survey_reset(admin, name, topology, end, tmp_path)))
     with RunningWorker(app, bootstrap, tmp_path) as running:
         running.wait_until(lambda: running.table("kept") == {"k": 7}, "derived again")
 
@@ -503,7 +500,9 @@ def test_a_join_waits_for_rows_that_an_open_transaction_hides(
     app = fl.App(name, partitions=1)
     orders, customers = app.topic(f"{name}-orders", value=str), app.table(f"{name}-c", value=str)
     app.join(orders, customers, name="parcels")(pack).count(name="joined")
-    prepare_topics(Cluster(ClientSettings(bootstrap=bootstrap)), app.topology(), partitions=1)
+    prepare_topics(
+        admin_of(Cluster(ClientSettings(bootstrap=bootstrap))), app.topology(), partitions=1
+    )
     other = Producer({"bootstrap.servers": bootstrap, "transactional.id": name})
     other.init_transactions()
     running = RunningWorker(app, bootstrap, tmp_path)
@@ -542,7 +541,7 @@ def test_a_missing_topic_gets_as_many_partitions_as_the_one_it_is_joined_with(
     create_topic(cluster, NewTopic(f"{name}-orders", 3))
     orders, customers = app.topic(f"{name}-orders", value=str), app.table(f"{name}-c", value=str)
     app.join(orders, customers, name="parcels")(pack)
-    assert prepare_topics(cluster, app.topology())[f"{name}-c"] == 3
+    assert prepare_topics(admin_of(cluster), app.topology())[f"{name}-c"] == 3
 
 
 @pytest.mark.thorough

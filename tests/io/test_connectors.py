@@ -18,7 +18,6 @@ import flowlog as fl
 from flowlog.cli.topology import as_dot, as_mermaid, as_text
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import group_lag
-from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import delete_topic
 from flowlog.errors import ConfigError, FlowlogError
@@ -29,7 +28,11 @@ from flowlog.streams.control.creating import create
 from flowlog.streams.ports import Committed, Polled
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
 from flowlog.streams.runtime.connectors.turn import Turn
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.sender import end_transaction_of
+from flowlog.streams.transports.memory.admin import MemoryAdmin
+from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.streams.transports.memory.transport import MemoryTransport
 from tests.e2e.waiting import wait_until
 from tests.io.driving import Driver
 
@@ -163,7 +166,7 @@ def test_a_sink_writes_all_of_a_topic_that_is_made_again_during_a_write(
     written, offsets = [], defaultdict(dict)
 
     def make_topic(numbers):
-        create(cluster, name, 1, {})
+        create(admin_of(cluster), name, 1, {})
         producer = Producer({"bootstrap.servers": broker.bootstrap})
         for number in numbers:
             producer.produce(name, str(number).encode())
@@ -283,8 +286,10 @@ def test_an_idle_partition_does_not_hide_that_a_sink_is_retrying():
             stop.set()
         return polls.pop(0)
 
-    member = SimpleNamespace(partitions=[0, 1], rebalance_count=0, poll=poll, commit=list)
-    _SinkFeeder(sink, Turn(None, member, stop), member, None, {}, None, status, "").run()
+    transport = MemoryTransport(cluster := MemoryCluster())
+    cluster.create_topic("sales", 2)
+    turn = Turn(transport, transport.open_admin(), Mock(partitions=[0, 1]), stop)
+    list(_SinkFeeder(sink, turn, Mock(), status)._write_until_over(Mock(poll=poll)))
     assert states == ["retrying", "retrying", "running"]
 
 
@@ -367,18 +372,17 @@ def test_a_sink_of_a_topic_gets_the_time_of_ts(broker, tmp_path, caplog):
 
 
 @pytest.mark.parametrize("filled", ["hooks", "results"])
-def test_what_a_source_wrote_is_not_taken_for_repeated_results(filled, monkeypatch, caplog):
+def test_what_a_source_wrote_is_not_taken_for_repeated_results(filled, caplog):
     app = fl.App("first")
     app.topic("sales", value=Sale).filter(bool, name="some").to("results")
     app.source("hooks", fl.io.webhook("/pay", value=Sale))
-    ranges = {Partition(name, 0): SimpleNamespace(start=0, end=1) for name in ("sales", filled)}
-    monkeypatch.setattr(lost_offsets, "partitions_of", lambda _, name: [Partition(name, 0)])
-    monkeypatch.setattr(lost_offsets, "offset_ranges", lambda *_: ranges)
-    monkeypatch.setattr(lost_offsets, "members_of", lambda *_: [])
-    cluster = SimpleNamespace(settings=ClientSettings(bootstrap="127.0.0.1:1"))
+    cluster = MemoryCluster()
+    for name in "sales", filled:
+        cluster.create_topic(name, 1)
+        cluster.write(name, (None, b"", 1, None, None))
     inventory = SimpleNamespace(partition_counts={"sales": 1, filled: 1})
 
-    lost_offsets.warn_of_repeated_results(cluster, app.topology(), inventory)
+    lost_offsets.warn_of_repeated_results(MemoryAdmin(cluster), app.topology(), inventory)
     assert ("has records already" in caplog.text) == (filled == "results")
 
 

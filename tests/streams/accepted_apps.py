@@ -3,8 +3,9 @@
 import logging
 import re
 
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.transports.memory.admin import create_topics
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from tests.streams.random_apps import RandomApp
 
@@ -36,7 +37,9 @@ def accepted_app(seed, promises=None):
         app = RandomApp(number, promises=promises)
         try:
             with Warnings() as lines:
-                create_topics(MemoryCluster(), app.app.topology(), app.partitions)
+                prepare_topics(
+                    MemoryAdmin(MemoryCluster()), app.app.topology(), partitions=app.partitions
+                )
         except TopologyError as error:
             if error.code not in REFUSALS:
                 raise

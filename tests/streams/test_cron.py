@@ -9,12 +9,12 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.control.inventory import Inventory
-from flowlog.streams.control.rebuild import refuse
+from flowlog.streams.control.rebuild_plan import refuse
 from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.testing import START_MS
-from flowlog.streams.transports.memory.admin import MemoryView
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 
 HOUR_MS = 3_600_000
 BUILDING, STOPPING, HANDOVER = (
@@ -242,7 +242,7 @@ def test_check_runs_the_cron():
 def test_a_reset_and_a_rebuild_know_its_topic():
     app, _ = hourly_app()
     with app.test() as t:
-        positions = MemoryView(t._worker.cluster, None).positions("clock")
+        positions = MemoryAdmin(t._worker.cluster, None).positions("clock")
     assert Inventory("clock", positions, {}, (), ()).cron_topics == {"clock-hourly-cron"}
 
 
@@ -264,7 +264,7 @@ def test_each_tick_runs_in_one_version_only(version, story):
 
     with hourly_app(note, version=version)[0].test() as t:
         for versions, hours in story:
-            t._worker.cluster.versions["clock"] = versions
+            t._worker.session.links.guard._log.versions = versions
             t.advance("1m")
             t.advance("59m")
             assert calls == hours

@@ -10,8 +10,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX
-from flowlog.streams.runtime.memory.letters import MemoryLetters
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.testing.workers import WorkerSimulation
 
 
@@ -129,7 +130,7 @@ def test_workers_that_die_and_freeze_replay_each_letter_once(seed):
     shop = Shop(partitions=3)
     simulation = WorkerSimulation(shop.app, seed)
     rng, cluster = simulation.random, simulation.cluster
-    letters = MemoryLetters(cluster, shop.app.topology())
+    letters = AppLetters(MemoryAdmin(cluster), shop.app.name, shop.app.topology())
     try:
         for number in range(12):
             order = b'{"user":"u%d","price":%d}' % (number % 4, number)
@@ -163,7 +164,7 @@ def test_a_task_that_starts_reads_the_log_to_its_end_before_it_replays():
         t.send(shop.orders, Order("ada", 5), key="o1")
         shop.broken = set()
         worker, session = t._worker, t._worker.session
-        MemoryLetters(worker.cluster, worker.topology).ask(t.dead_letters(), "waiting")
+        AppLetters(worker.admin, shop.app.name, worker.topology).ask(t.dead_letters(), "waiting")
         for _ in range(2):
             session.replays.read_now()
             session.replays.run(worker.running().values())

@@ -7,13 +7,14 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from flowlog.base.ports import free_ports
+from flowlog.client.bounded import read_records
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import settings_of
-from flowlog.client.offsets import Partition, end_offsets, start_offsets
+from flowlog.client.offsets import OffsetRange, Partition, end_offsets, start_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic, topic_ids
-from flowlog.streams.transports.kafka.ranges import read_ranges
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.cluster_process import REPLICATED
 from tests.e2e.waiting import wait_until
 from tests.upgrade.releases import FIRST, SECOND, THIRD, TREE, WAIT_S, broker
@@ -27,8 +28,8 @@ def connect(bootstrap):
 
 
 def values(cluster):
-    offsets = range(start_offsets(cluster, [LOG])[LOG], end_offsets(cluster, [LOG])[LOG])
-    return [record.value.decode() for record in read_ranges(cluster, {LOG: offsets})]
+    offsets = OffsetRange(start_offsets(cluster, [LOG])[LOG], end_offsets(cluster, [LOG])[LOG])
+    return [record.value.decode() for record in read_records(admin_of(cluster), {LOG: offsets})]
 
 
 def transactional(bootstrap, name):

@@ -16,11 +16,12 @@ from flowlog.cli.top import connector_rows
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import deleted_notes
 from flowlog.streams.activity.reading import read_app
+from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
 from flowlog.streams.control.inventory import Inventory, take_inventory
 from flowlog.streams.control.start_checks import late_sinks
-from flowlog.streams.runtime.readiness import STUCK
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .findings import Finding, Status, listed
 
@@ -39,8 +40,11 @@ _WAITS: Final = {
 
 def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     """`app`: its code, or its name."""
-    name, topology = resolve_app(cluster, app)
-    inventory, first = take_inventory(cluster, name, topology), read_app(cluster, name)
+    name, topology = resolve_app(admin_of(cluster), app)
+    inventory, first = (
+        take_inventory(admin_of(cluster), name, topology),
+        read_app(admin_of(cluster), name),
+    )
     given = shlex.quote(app)
     if topology is None:
         refuse_unknown(cluster, inventory, has_group=bool(first.workers or inventory.positions))
@@ -50,7 +54,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     activity = first
     if any(worker.report for worker in first.workers):
         time.sleep(MEASURE_S)
-        activity = read_app(cluster, name, first)
+        activity = read_app(admin_of(cluster), name, first)
     yield from check_workers(
         activity, "APP" if topology is None else given, inventory.positions != {}
     )
@@ -76,7 +80,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
 def _definition(
     cluster: Cluster, inventory: Inventory, topology: Topology | None, app: str
 ) -> Iterator[Finding]:
-    problems = problem_rows(cluster, inventory, topology)
+    problems = problem_rows(admin_of(cluster), inventory, topology)
     for row in problems:
         hint = row["hint"] or f"see flowlog errors {row['code']}"
         yield Finding(

@@ -14,6 +14,7 @@ from flowlog.client.groups import GroupSummary, describe_group
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import parse_position
 from flowlog.streams.control import group_reset
+from flowlog.streams.transports.direct.transport import admin_of
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, PartitionNumber, paged
@@ -111,7 +112,7 @@ def reset(
     cluster = context.cluster
     position = parse_position(to, now_ms=SystemClock().now_ms())
     members = describe_group(cluster, name).members
-    group_reset.refuse_app(cluster, name)
+    group_reset.refuse_app(admin_of(cluster), name)
     if members:
         raise ClientError(f"cannot reset {name!r}: it has members", code=GROUP_NOT_EMPTY)
     moves = group_reset.plan_group_reset(cluster, name, position, topics)
@@ -126,7 +127,7 @@ def reset(
             raise ClientError(message, code="PLAN_OUTDATED", hint="make a new plan")
 
     def apply() -> str:
-        group_reset.reset_group(cluster, name, moves)
+        group_reset.reset_group(cluster, admin_of(cluster), name, moves)
         return f"Reset the offsets of {name}."
 
     options = ["--to", to, *(word for topic in topics for word in ("-t", topic)), "--execute"]

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, NamedTuple
 
 from flowlog.base.text_values import plural
 from flowlog.client.cluster_admin import Problem
+from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
-from flowlog.streams.runtime.readiness import STUCK
 
 from ..catalog import is_internal
 from ..context import Context

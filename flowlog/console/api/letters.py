@@ -11,10 +11,10 @@ from flowlog.base.text_values import plural
 from flowlog.client.offsets import Partition, offset_ranges
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.report import Graph
-from flowlog.streams.control.inventory import members_of
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.dead_letters import Letter, select
 from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.transports.direct.transport import admin_of
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged
@@ -64,9 +64,8 @@ def replay(context: Context, app: Name, ids: Ids) -> Change:
         raise FlowlogError(message, code="LETTER_NOT_REPLAYED")
 
     def apply() -> str:
-        store.ask([letter for letter in letters if letter.state != "waiting"], "waiting")
-        wait_s = REPLAY_WAIT_S if members_of(context.cluster, app) else 0.0
-        return _outcome(store.outcomes(letters, wait_s))
+        wait_s = REPLAY_WAIT_S if admin_of(context.cluster).members(app) else 0.0
+        return _outcome(store.replay(letters, wait_s))
 
     summary = (
         f"This gives {_count(letters)} to the step that failed, once."
@@ -96,7 +95,7 @@ def _letters_of(context: Context, app: str, graph: Graph) -> AppLetters:
     """Only a running worker can name a dead-letter topic other than `<app>-dlq`."""
     known = context.catalog.recent().topics
     named = {dlq_topic(app), *(one.name for one in graph.topics if one.role == "dead_letters")}
-    store = AppLetters(context.cluster, app, None, named & known.keys())
+    store = AppLetters(admin_of(context.cluster), app, None, named & known.keys())
     parts = [Partition(t, one.partition) for t in store.topics for one in known.get(t, ())]
     count = sum(one.record_count for one in offset_ranges(context.cluster, parts).values())
     if count > OFFSETS_MAX:

@@ -13,13 +13,11 @@ from typing import Final
 
 import msgspec
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.committed import committed_entries
 from flowlog.client.errors import ClientError
-from flowlog.client.groups import GroupMember, list_groups
+from flowlog.client.groups import GroupMember
 from flowlog.config.sections import HttpSettings
-from flowlog.streams.control.inventory import members_of
-from flowlog.streams.stored.positions import TaskPosition, committed_positions
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.connectors import is_connector_group
 from flowlog.streams.topology.names import name_and_version
 from flowlog.web.client import AccessError, open_request
@@ -35,63 +33,61 @@ _OWN_COMMIT: Final = '{"flowlog":'
 _NO_HTTP: Final = "it runs without an HTTP port"
 
 
-def read_apps(cluster: Cluster, before: Iterable[AppActivity] = ()) -> list[AppActivity]:
+def read_apps(admin: Admin, before: Iterable[AppActivity] = ()) -> list[AppActivity]:
     """All apps that have run on the cluster, by name. Pass an earlier result to get rates.
 
     Raises:
         ClientError: the cluster does not respond.
     """
     earlier = {one.app: one for one in before}
-    return [read_app(cluster, app, earlier.get(app)) for app in find_apps(cluster)]
+    return [read_app(admin, app, earlier.get(app)) for app in find_apps(admin)]
 
 
-def find_apps(cluster: Cluster) -> list[str]:
+def find_apps(admin: Admin) -> list[str]:
     """The groups in which a worker has committed, and the apps whose connectors run. It takes one request for each group."""
 
     def is_app(group: str) -> bool:
-        entries = committed_entries(cluster, group)
+        entries = admin.commits(group)
         return any((entry.metadata or "").startswith(_OWN_COMMIT) for entry in entries)
 
-    groups = [one.group_id for one in list_groups(cluster)]
-    return list(dict.fromkeys([*filter(is_app, groups), *connector_workers(cluster, groups)]))
+    groups = admin.group_names()
+    return list(dict.fromkeys([*filter(is_app, groups), *connector_workers(admin, groups)]))
 
 
-def connector_workers(
-    cluster: Cluster, groups: Iterable[str], app: str = ""
-) -> dict[str, set[str]]:
+def connector_workers(admin: Admin, groups: Iterable[str], app: str = "") -> dict[str, set[str]]:
     """By app, the addresses of the workers that have connectors. With `app`, it asks only its groups."""
     found: dict[str, set[str]] = {}
     for group in groups:
         if is_connector_group(group) and group.startswith(name_and_version(app)[0]):
-            for member in members_of(cluster, group):
+            for member in admin.members(group):
                 if worker := worker_of(member.client_id):
                     found.setdefault(worker[0], set()).add(worker[1])
     return found
 
 
 def other_addresses(
-    cluster: Cluster, app: str, members: Collection[GroupMember], positions: Iterable[TaskPosition]
+    admin: Admin, app: str, members: Collection[GroupMember], positions: Iterable[TaskPosition]
 ) -> Collection[str]:
     """Those of the app's connectors, if its commits do not name every worker."""
     if members and {one.member_id for one in members} <= {one.member for one in positions}:
         return ()
     try:
-        groups = [one.group_id for one in list_groups(cluster)]
-        return connector_workers(cluster, groups, app).get(app, ())
+        groups = admin.group_names()
+        return connector_workers(admin, groups, app).get(app, ())
     except ClientError:  # The list needs every broker; the rest of a reading does not.
         return ()
 
 
-def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> AppActivity:
+def read_app(admin: Admin, app: str, before: AppActivity | None = None) -> AppActivity:
     """One app, by its application id. Rates cover the time since `before`; a few seconds are best.
 
     Raises:
         ClientError: the cluster does not respond.
     """
-    members = members_of(cluster, app)
-    positions = committed_positions(cluster, app).values() if members else ()
-    addresses = other_addresses(cluster, app, members, positions)
-    return activity_of(app, members, positions, before, addresses, access=cluster.settings.http)
+    members = admin.members(app)
+    positions = admin.positions(app).values() if members else ()
+    addresses = other_addresses(admin, app, members, positions)
+    return activity_of(app, members, positions, before, addresses, access=admin.settings.http)
 
 
 def activity_of(

@@ -13,6 +13,7 @@ from msgspec import Struct
 from .connector_status import ConnectorStatus
 
 PATH: Final = "/v1/activity"
+STUCK: Final = "the task thread is stuck"
 
 TaskState = Literal["running", "loading", "backfilling", "restoring"]
 TopicRole = Literal["input", "output", "through", "repartition", "dead_letters"]

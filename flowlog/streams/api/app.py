@@ -1,4 +1,4 @@
-"""`App`: the topics, streams and tables of a user's program, under one name."""
+"""The topics, streams and tables of a user's program, under one name."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from datetime import datetime
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from flowlog.base.platforms import naming_platform
-from flowlog.config.sections import DEFAULT_HTTP, NO_HTTP, WorkerSettings
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
@@ -36,7 +34,7 @@ from flowlog.streams.topology.nodes import (
     SourceNode,
     TableSourceNode,
 )
-from flowlog.streams.topology.resources import DeclaredResource, Fakes, read_resource
+from flowlog.streams.topology.resources import DeclaredResource, read_resource
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.topology.topics import TopicPattern, checked_partitioner, timestamp_reader
 from flowlog.streams.topology.topology import Topology
@@ -62,15 +60,10 @@ from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 if TYPE_CHECKING:
-    import threading
-
     from flowlog.registry.client import Registry
-    from flowlog.running.opening import Connecting
-    from flowlog.running.worker_processes import Workers
     from flowlog.streams.connection.connection import Connection
     from flowlog.streams.connectors.protocols import Sink, Source
     from flowlog.streams.queries.local import QueryService
-    from flowlog.streams.testing import TopologyTestDriver
 
     from .connectors import SourceDecorator
 
@@ -86,24 +79,8 @@ Processing = Literal["exactly_once", "at_least_once"]
 Order = Literal["key", "partition", "none"]
 
 
-class App:
-    """A stream application. Creating one and decorating functions with it does no I/O.
-
-    Args:
-        name: the consumer group's name, and the prefix of the app's internal topics.
-        on_error: the default policy for all steps: "stop" (default), "skip" or `fl.dlq()`.
-        processing: "exactly_once" (default): readers of committed records see the results of every
-            record once, despite crashes. "at_least_once": results are readable a few ms sooner,
-            but after a crash some records count more than once, in tables too.
-        partitions: the default partition count of new topics; the broker's default if None.
-        version: each version has its own tables; `flowlog app rebuild` computes those of a higher
-            version while the current one runs.
-        max_ahead: a record further ahead of both the clock and its stream does not move time, and
-            is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
-        future_start: whether a stream may begin further ahead of the clock than that.
-        replication_factor: of the topics that the app creates; the broker's default if None.
-        registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
-    """
+class DeclaredApp:
+    """What `fl.App` declares; that class describes the arguments."""
 
     def __init__(
         self,
@@ -1037,139 +1014,6 @@ class App:
                 connectors=list(self._connectors.values()),
             )
         return self._topology
-
-    @naming_platform()
-    def test(self, *, partitions: int = 1, resources: Fakes | None = None) -> TopologyTestDriver:
-        """Run the app without a broker: synchronous, with a clock that stands still.
-
-        Args:
-            partitions: the partition count of topics that do not specify one.
-            resources: objects that replace resources, by function or name: `{http: fake}`.
-        """
-        from flowlog.streams.testing import TopologyTestDriver
-
-        return TopologyTestDriver(self, partitions=partitions, resources=resources)
-
-    @naming_platform()
-    def run(
-        self,
-        bootstrap: str | None = None,
-        *,
-        state_dir: str | None = None,
-        http: str | None = None,
-        state_memory: str | None = None,
-        settings: Mapping[str, Any] | None = None,
-        profile: str | None = None,
-        stop: threading.Event | None = None,
-    ) -> None:
-        """Run a worker in this process until Ctrl-C or SIGTERM. Beside other code, see `running`.
-
-        What is not given comes from the environment, then from `flowlog.toml`.
-
-        Args:
-            bootstrap: HOST:PORT,...; `FLOWLOG_BOOTSTRAP` or 127.0.0.1:9092 unless given.
-            state_dir: where tables are kept; `flowlog-state` here unless given.
-            http: HOST:PORT to serve queries on, PORT+ for that port or the next free one; off by
-                default. Without it other workers cannot query this one's tables.
-            state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
-                512MB unless given.
-            settings: librdkafka's properties, as for `-X`; also callbacks such as `oauth_cb`.
-            profile: a profile of `flowlog.toml`; `FLOWLOG_PROFILE` unless given.
-            stop: run until this is set instead. Logging and signal handlers are then left alone, as
-                they are in any thread but the main one.
-        """
-        from flowlog.streams.runtime import worker as workers
-
-        given = WorkerSettings(state_dir, NO_HTTP if http is None else http, state_memory)
-        worker = workers.new_worker(self, *workers.configure(bootstrap, settings, profile, given))
-        workers.run_until_stopped(worker, stop)
-
-    @naming_platform()
-    def start(
-        self,
-        bootstrap: str | None = None,
-        *,
-        processes: int = 1,
-        state_dir: str | None = None,
-        http: str = DEFAULT_HTTP,
-        state_memory: str | None = None,
-        settings: Mapping[str, Any] | None = None,
-        profile: str | None = None,
-    ) -> Workers:
-        """Run workers in background processes, for example from a notebook.
-
-        Return when they are ready. Tables can be queried from this process until the workers are
-        closed, at the latest on exit. Objects that the app needs from `__main__` are sent to them.
-
-        Args:
-            processes: how many; they share the partitions.
-            bootstrap, state_dir, http, state_memory, settings, profile: as in `run`.
-
-        Raises:
-            ConfigError: the app uses something that cannot be sent to another process.
-            FlowlogError: a worker could not start; the message says why.
-        """
-        from flowlog.running.worker_processes import Workers
-        from flowlog.streams.runtime.worker import configure
-
-        given = WorkerSettings(state_dir, http, state_memory)
-        return Workers(self, *configure(bootstrap, settings, profile, given), processes=processes)
-
-    @naming_platform()
-    def connect(
-        self,
-        bootstrap: str | None = None,
-        *,
-        settings: Mapping[str, Any] | None = None,
-        profile: str | None = None,
-    ) -> Connecting:
-        """Use the app's topics and tables from a program that runs no worker.
-
-        Inside `async with app.connect():`, use `send`, `subscribe`, `get`, `changes` and `caught_up`.
-        `with app.connect() as client:` gives their blocking twins. Entering creates the declared
-        topics that are missing. Leaving waits for the records that are being sent.
-
-        Args:
-            bootstrap, settings, profile: as in `run`.
-        """
-        from flowlog.running.opening import Connecting
-
-        return Connecting(self, bootstrap, settings, profile)
-
-    @naming_platform()
-    def running(
-        self,
-        bootstrap: str | None = None,
-        *,
-        state_dir: str | None = None,
-        http: str | None = DEFAULT_HTTP,
-        state_memory: str | None = None,
-        settings: Mapping[str, Any] | None = None,
-        profile: str | None = None,
-    ) -> Connecting:
-        """Like `connect`, with a worker in a thread of this process. The block starts when it is ready.
-
-        If the worker fails, calls raise WORKER_FAILED, an `async with` block is cancelled, and
-        leaving the block raises the worker's error.
-
-        Args:
-            bootstrap, state_dir, http, state_memory, settings, profile: as in `run`.
-        """
-        from flowlog.running.opening import Connecting
-
-        return Connecting(
-            self, bootstrap, settings, profile, WorkerSettings(state_dir, http, state_memory)
-        )
-
-    def lifespan(self, api: object = None) -> Connecting:
-        """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`.
-
-        If the worker fails, the process gets SIGTERM, provided that its server handles that signal.
-        """
-        from flowlog.running.opening import Connecting
-
-        worker = WorkerSettings(None, DEFAULT_HTTP, None)
-        return Connecting(self, None, None, None, worker, ends_server=True)
 
     async def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:  # noqa: ASYNC109 - it names what is missing
         """Wait until all that was written to the app's topics before this call is processed and committed.

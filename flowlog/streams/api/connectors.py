@@ -21,7 +21,7 @@ from flowlog.streams.topology.names import checked_name
 from .stream import StreamLike, Topic, add_sink
 
 if TYPE_CHECKING:
-    from .app import App
+    from .app import DeclaredApp
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -43,7 +43,7 @@ _WORKER_PATHS: Final = (
 class SourceDecorator:
     """`@app.source(name)`; see `App.source` for the options."""
 
-    app: App
+    app: DeclaredApp
     name: str
     ts: str | Callable[[Any], int | datetime] | None
     partitions: int | None
@@ -92,7 +92,7 @@ class SourceDecorator:
         return topic
 
 
-def _check_path(app: App, path: str) -> None:
+def _check_path(app: DeclaredApp, path: str) -> None:
     if not _PATH.fullmatch(path) or path.split("/")[1] in _WORKER_PATHS:
         raise ConfigError(
             f"a source cannot have the path {path!r}",
@@ -104,7 +104,7 @@ def _check_path(app: App, path: str) -> None:
 
 
 def add_connector_sink(
-    app: App,
+    app: DeclaredApp,
     stream: StreamLike[Any, Any],
     sink: Sink,
     *,

@@ -30,7 +30,7 @@ from flowlog.streams.topology.nodes.cron import CronNode
 from .stream import Stream, StreamFunction, Topic
 
 if TYPE_CHECKING:
-    from .app import App
+    from .app import DeclaredApp
 
 P = ParamSpec("P")
 K = TypeVar("K")
@@ -42,7 +42,7 @@ class CronDecorator:
 
     def __init__(
         self,
-        app: App,
+        app: DeclaredApp,
         expression: str,
         *,
         tz: str,

@@ -33,7 +33,7 @@ from .stream import Stream, Topic
 if TYPE_CHECKING:
     from flowlog.streams.connection.commands import Commands, HistoryEntry, Outcome
 
-    from .app import App
+    from .app import DeclaredApp
 
 K = TypeVar("K")
 S = TypeVar("S")
@@ -63,7 +63,7 @@ class Aggregate(Generic[K, S]):
 
     def __init__(
         self,
-        app: App,
+        app: DeclaredApp,
         name: str,
         *,
         state: type[S],

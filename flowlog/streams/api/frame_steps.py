@@ -28,7 +28,7 @@ from flowlog.streams.topology.nodes import FrameNode, Node
 from flowlog.streams.topology.topics import Topic
 
 if TYPE_CHECKING:
-    from .app import App
+    from .app import DeclaredApp
 
 _LIBRARIES: Final = {("polars", "DataFrame"): "polars", ("pyarrow", "Table"): "pyarrow"}
 _OTHER_FRAMES: Final = {
@@ -73,7 +73,7 @@ def takes_frame(function: Callable[..., Any], names: Mapping[str, Any]) -> bool:
 
 
 def frame_step(
-    app: App,
+    app: DeclaredApp,
     read: Function,
     names: Mapping[str, Any],
     *,

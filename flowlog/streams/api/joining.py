@@ -45,7 +45,7 @@ from .stream import StreamFunction, StreamLike, Topic, add_sink
 from .table import GlobalTable, Table, TableFunction
 
 if TYPE_CHECKING:
-    from .app import App
+    from .app import DeclaredApp
 
 P = ParamSpec("P")
 K = TypeVar("K")
@@ -77,7 +77,7 @@ class JoinOptions:
 
 
 def join_decorator(
-    app: App,
+    app: DeclaredApp,
     left: StreamLike[Any, Any],
     right: StreamLike[Any, Any] | GlobalTable[Any, Any],
     options: JoinOptions,
@@ -202,7 +202,7 @@ class JoinDecorator(Generic[K, A, B]):
 
     def __init__(
         self,
-        app: App,
+        app: DeclaredApp,
         left: StreamLike[K, Any],
         right: StreamLike[K, Any] | GlobalTable[Any, Any],
         options: JoinOptions,
@@ -309,7 +309,7 @@ class TableJoinDecorator(Generic[K, A, B]):
     """`@app.join(table, table)`."""
 
     def __init__(
-        self, app: App, left: Table[K, Any], right: Table[K, Any], options: JoinOptions
+        self, app: DeclaredApp, left: Table[K, Any], right: Table[K, Any], options: JoinOptions
     ) -> None:
         self._app = app
         self._left = left

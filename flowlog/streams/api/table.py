@@ -41,7 +41,7 @@ from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_
 if TYPE_CHECKING:
     from flowlog.streams.connection.feeds import Feed
 
-    from .app import App
+    from .app import DeclaredApp
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,7 +54,7 @@ R = TypeVar("R")
 class _TableBase(StreamLike[K, V]):
     _is_table = True
 
-    def __init__(self, app: App, node: StoreNode) -> None:
+    def __init__(self, app: DeclaredApp, node: StoreNode) -> None:
         self._app = app
         self._node = node
         app._changed()
@@ -386,7 +386,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
 class TableFunction(Table[K, V], Generic[P, T, K, V]):
     """A decorated fold: the table of its states, still callable as the function."""
 
-    def __init__(self, app: App, node: StoreNode, function: Callable[P, T]) -> None:
+    def __init__(self, app: DeclaredApp, node: StoreNode, function: Callable[P, T]) -> None:
         super().__init__(app, node)
         self.__wrapped__ = function
         self.__doc__ = function.__doc__
@@ -407,7 +407,7 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
 class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
     """A decorated windowed fold: the table of its states, still callable as the function."""
 
-    def __init__(self, app: App, node: FoldNode, function: Callable[P, T]) -> None:
+    def __init__(self, app: DeclaredApp, node: FoldNode, function: Callable[P, T]) -> None:
         super().__init__(app, node)
         self._fold_node = node
         self.__wrapped__ = function
@@ -435,7 +435,7 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
 class GlobalTable(Generic[K, V]):
     """The latest value of each key of a topic, in the memory of every worker."""
 
-    def __init__(self, app: App, node: GlobalTableNode) -> None:
+    def __init__(self, app: DeclaredApp, node: GlobalTableNode) -> None:
         self._app = app
         self._node = node
         self._missed = MissedKeys("a lookup", node.name)

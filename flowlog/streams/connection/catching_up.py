@@ -16,7 +16,7 @@ from typing import Final
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.version_log import VersionLog
+from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
@@ -25,7 +25,7 @@ from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
-from flowlog.streams.transports.kafka.admin import KafkaView
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
 from .kafka import KafkaConnection
@@ -49,7 +49,7 @@ class CatchUp:
         self._sinks = [c for c in self._topology.connectors if sinks and c.kind == "sink"]
         self._queries = queries
         self._timeout_s = timeout_s
-        self._view = KafkaView(connection.cluster)
+        self._view = admin_of(connection.cluster)
         self._committed: Offsets = {}
         self._next_check_s = 0.0
 
@@ -68,15 +68,14 @@ class CatchUp:
         Raises:
             FlowlogError: another version is live, the connection has closed, or the cluster refuses.
         """
-        with closing(self._view):
-            while not self.cancelled.is_set():
-                try:
-                    return self._catch_up()
-                except ClientError as error:
-                    if not is_transient(error):
-                        raise
-                    self.waits_for = f"the cluster ({error})"
-                    self.cancelled.wait(10 * PAUSE_S)
+        while not self.cancelled.is_set():
+            try:
+                return self._catch_up()
+            except ClientError as error:
+                if not is_transient(error):
+                    raise
+                self.waits_for = f"the cluster ({error})"
+                self.cancelled.wait(10 * PAUSE_S)
 
     def _catch_up(self) -> None:
         self._until(self._missing_topics)
@@ -122,8 +121,7 @@ class CatchUp:
     def _maybe_check_version(self) -> None:
         if time.monotonic() >= self._next_check_s:
             name, version = name_and_version(self._topology.app)
-            with closing(VersionLog(self._connection.cluster, name)) as log:
-                role_of(name, version, log.refresh())
+            role_of(name, version, VersionLog(self._view, name).refresh())
             self._next_check_s = time.monotonic() + VERSION_CHECK_S
 
     def _partitions(self, topics: Collection[str]) -> list[Partition]:
@@ -134,7 +132,7 @@ class CatchUp:
         """For each topic that the app reads, those of them that its records may lead to."""
         topology = self._topology
         read_as = {topic: topic for topic in topology.source_topics()}
-        for topic in self._view.topic_names() if topology.patterns else ():
+        for topic in self._view.partition_counts() if topology.patterns else ():
             if pattern := pattern_of(topology, topic):
                 read_as[topic] = pattern.name
         written: dict[str, set[str]] = {}
@@ -147,7 +145,7 @@ class CatchUp:
     def _missing_topics(self) -> str:
         names = {topic.name for topic in self._topology.internal_topics}
         names |= {sink.topic.name for sink in self._sinks}
-        missing = names.difference(self._view.topic_names()) if names else ()
+        missing = names.difference(self._view.partition_counts()) if names else ()
         return f"a worker to create topic {min(missing)}" if missing else ""
 
     def _backfill(self) -> str:

@@ -25,6 +25,7 @@ from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.transports.direct.choice import choose_transport
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .connection import Connection
 from .cursors import DirectCursor, KafkaCursor
@@ -106,7 +107,7 @@ class KafkaConnection(Connection):
         if names - existing:
             declared = dataclasses.replace(self.topology, internal_topics=())
             try:
-                prepare_topics(self.cluster, declared, partitions=partitions)
+                prepare_topics(admin_of(self.cluster), declared, partitions=partitions)
             except ClientError as error:
                 if error.code != NOT_ALLOWED:  # This program may need only the topics that it sees.
                     raise

@@ -7,14 +7,13 @@ which a transaction's marker leaves too. So the batches at a gap are fetched onc
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Sequence
 from math import inf
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
+from flowlog.streams.ports import Admin
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.topics")
@@ -28,8 +27,8 @@ FRESH_MS: Final = 5_000
 class CompactionWatch:
     """Checks the tables' topics that meet a stream. Requests block, so they should time out quickly."""
 
-    def __init__(self, cluster: Cluster, topology: Topology) -> None:
-        self._cluster = cluster
+    def __init__(self, admin: Admin, topology: Topology) -> None:
+        self._admin = admin
         self._app = topology.app
         self._topics = topology.joined_table_topics()
         self._next_check_s: dict[Partition, float] = {}
@@ -38,15 +37,13 @@ class CompactionWatch:
         """These messages came when `offset` was expected."""
         if topic not in self._topics or messages[-1].offset() - offset < len(messages):
             return
-        part, now_s = Partition(topic, number), time.monotonic()
-        is_fresh = time.time() * 1000 - messages[0].timestamp()[1] < FRESH_MS
+        part, now_s = Partition(topic, number), self._admin.clock.monotonic_s()
+        is_fresh = self._admin.clock.now_ms() - messages[0].timestamp()[1] < FRESH_MS
         if is_fresh or now_s < self._next_check_s.get(part, -inf):
             return
-        from flowlog.client.compaction import is_compacted  # The protocol takes long to import.
-
         self._next_check_s[part] = now_s + RETRY_S
         try:
-            if not is_compacted(self._cluster, part, offset, messages[-1].offset()):
+            if not self._admin.is_compacted(part, offset, messages[-1].offset()):
                 self._next_check_s[part] = now_s + CHECK_S
                 return
         except FlowlogError as error:
@@ -60,5 +57,5 @@ class CompactionWatch:
             part,
             offset - 1,
             self._app,
-            self._cluster.settings.option,
+            self._admin.settings.option,
         )

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
+from flowlog.client.topics import NewTopic
+from flowlog.streams.ports import Admin
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
@@ -19,10 +19,15 @@ _NEWER: Final = "message.timestamp.after.max.ms"
 """Brokers before Kafka 3.6 neither support nor need this setting."""
 _REFUSALS: Final = ("INVALID_CONFIG", "POLICY_VIOLATION", "INVALID_REQUEST")
 SAFE_REPLICAS: Final = 3
+APPEAR_WAIT_S: Final = 30.0
+RECHECK_AFTER_S: Final = 1.0
+"""A broker may not know of a new or a deleted topic yet, and is asked again after this time."""
+
+T = TypeVar("T")
 
 
 def create(
-    cluster: Cluster,
+    admin: Admin,
     name: str,
     partitions: int,
     settings: Mapping[str, str],
@@ -36,15 +41,15 @@ def create(
     Raises:
         ClientError: the cluster refuses.
     """
-    topic = NewTopic(name, partitions, cluster.settings.replication_factor or -1, settings)
+    topic = NewTopic(name, partitions, admin.settings.replication_factor or -1, settings)
     needed = {k: v for k, v in settings.items() if k in ESSENTIAL or k in declared}
     try:
         try:
-            create_topic(cluster, topic)
+            admin.create_topic(topic)
         except ClientError as error:
             if error.code not in _REFUSALS or needed == topic.settings:
                 raise
-            _create_with_fewer(cluster, topic, needed)
+            _create_with_fewer(admin, topic, needed)
     except ClientError as error:
         if error.code == "TOPIC_ALREADY_EXISTS":  # another worker was quicker
             return
@@ -54,14 +59,12 @@ def create(
     log.info("topic %s created", topic.name)
 
 
-def _create_with_fewer(cluster: Cluster, topic: NewTopic, needed: Mapping[str, str]) -> None:
+def _create_with_fewer(admin: Admin, topic: NewTopic, needed: Mapping[str, str]) -> None:
     allowed = dict(needed)
     for name, value in topic.settings.items():
-        if name not in needed and _allows(
-            cluster, replace(topic, settings={**allowed, name: value})
-        ):
+        if name not in needed and _allows(admin, replace(topic, settings={**allowed, name: value})):
             allowed[name] = value
-    create_topic(cluster, replace(topic, settings=allowed))
+    admin.create_topic(replace(topic, settings=allowed))
     if left_out := {k: v for k, v in topic.settings.items() if k not in (*allowed, _NEWER)}:
         log.warning(
             "the cluster refuses %s, so %s has the cluster's default instead",
@@ -70,9 +73,9 @@ def _create_with_fewer(cluster: Cluster, topic: NewTopic, needed: Mapping[str, s
         )
 
 
-def _allows(cluster: Cluster, topic: NewTopic) -> bool:
+def _allows(admin: Admin, topic: NewTopic) -> bool:
     try:
-        create_topic(cluster, topic, validate_only=True)
+        admin.create_topic(topic, validate_only=True)
     except ClientError as error:
         if error.code not in _REFUSALS:
             raise
@@ -84,22 +87,42 @@ def _listed(settings: Mapping[str, str]) -> str:
     return ", ".join(f"{name}={value}" for name, value in settings.items())
 
 
-def warn_of_single_replicas(cluster: Cluster, names: Collection[str]) -> None:
+def warn_of_single_replicas(admin: Admin, names: Collection[str]) -> None:
     """Apache Kafka's default is one replica, however many brokers there are."""
-    if not names or cluster.settings.replication_factor == 1:
+    if not names or admin.settings.replication_factor == 1:
         return
-    metadata = cluster.metadata()
-    single = [
-        name
-        for name, topic in sorted(metadata.topics.items())
-        if name in names and any(len(one.replicas) == 1 for one in topic.partitions.values())
-    ]
-    if single and len(metadata.brokers) >= SAFE_REPLICAS:
+    shape = admin.describe_cluster()
+    single = sorted(name for name in names if shape.replica_counts.get(name) == 1)
+    if single and shape.broker_count >= SAFE_REPLICAS:
         log.warning(
             "only one of the %d brokers has each partition of %s, so the loss of a broker loses"
             " state. fl.App(..., replication_factor=%d) applies to new topics; existing ones need"
             " a partition reassignment",
-            len(metadata.brokers),
+            shape.broker_count,
             ", ".join(single),
             SAFE_REPLICAS,
         )
+
+
+def on_new_topic(admin: Admin, call: Callable[[], T]) -> T:
+    """Call again after TOPIC_NOT_FOUND, for a while: only some brokers may know the topic yet."""
+    deadline_s = admin.clock.monotonic_s() + APPEAR_WAIT_S
+    while True:
+        try:
+            return call()
+        except ClientError as error:
+            if error.code != TOPIC_NOT_FOUND or admin.clock.monotonic_s() > deadline_s:
+                raise
+        admin.clock.sleep(0.05)  # Clients are not notified of new metadata.
+
+
+def ids_of(admin: Admin, names: Collection[str]) -> dict[str, str]:
+    """The ids of topics; "" where the cluster has none. Raises TOPIC_NOT_FOUND."""
+    found = admin.describe_topics(names)
+    if missing := set(names) - found.keys():
+        raise topic_not_found(min(missing), ())
+    return {name: found[name].topic_id for name in names}
+
+
+def wait_for_ids(admin: Admin, names: Collection[str]) -> dict[str, str]:
+    return on_new_topic(admin, lambda: ids_of(admin, names))

@@ -6,36 +6,38 @@ metadata, and other topics are recognized by name.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
 from typing import Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED, ClientError
-from flowlog.client.groups import GroupMember, describe_group, list_groups
 from flowlog.client.offsets import Partition
-from flowlog.client.topics import describe_topics
+from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import (
+    NOTHING_READ,
     TaskPosition,
-    committed_positions,
+    decode_position,
     last_definition,
-    read_commits,
 )
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import (
     CRON_SUFFIX,
     DEFINITION_SUFFIX,
+    FAILURES_SUFFIX,
     changelog_topic,
     cron_topic,
     definition_topic,
+    failure_topic,
     reset_topic,
 )
 from flowlog.streams.topology.topology import Topology
 
-from .definition_log import read_definitions
+from .logs import read_definitions
 
 _KINDS: Final = ("changelog", "repartition")
+_OF_EVERY_APP: Final = DEFINITION_SUFFIX, FAILURES_SUFFIX
 
 
 @dataclass(frozen=True)
@@ -68,7 +70,7 @@ class Inventory:
 
     @property
     def has_first_format(self) -> bool:
-        """Whether a worker has yet to convert the app's state; see `runtime/upgrading`."""
+        """Whether a worker has yet to convert the app's state; see `upgrade`."""
         return any(position.format == 1 for position in self.positions.values())
 
     @property
@@ -108,6 +110,13 @@ class Inventory:
         return sorted(_named(self.app, self.positions.values()) & set(self.unused_topics))
 
     @property
+    def named_topics(self) -> set[str]:
+        """Its existing topics, as far as its commits show that they are its own."""
+        named = _named(self.app, self.positions.values()) | self.cron_topics
+        named |= {self.app + suffix for suffix in _OF_EVERY_APP}
+        return named & self.partition_counts.keys()
+
+    @property
     def definition(self) -> Definition:
         """What the stored state was made with, as far as that is known."""
         return self._last_definition[0]
@@ -139,37 +148,70 @@ class Inventory:
         return iter(sorted(_named(self.app, found)))
 
 
-def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None) -> Inventory:
+@dataclass(frozen=True, slots=True)
+class Commits:
+    """What a group has committed.
+
+    positions: of the app's tasks, by topic and partition.
+    fresh: partitions with `NOTHING_READ`.
+    foreign: the other offsets: another program has set them.
+    """
+
+    positions: dict[tuple[str, int], TaskPosition] = field(default_factory=dict)
+    fresh: set[Partition] = field(default_factory=set)
+    foreign: dict[Partition, int] = field(default_factory=dict)
+
+
+def read_commits(admin: Admin, group: str) -> Commits:
+    """Fetch a group's commits from the cluster.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    commits = Commits()
+    for entry in admin.commits(group):
+        part = Partition(entry.topic, entry.partition)
+        position = decode_position(entry.metadata, entry.offset)
+        if position is not None:
+            commits.positions[entry.topic, entry.partition] = position
+        elif entry.metadata == NOTHING_READ:
+            commits.fresh.add(part)
+        else:
+            commits.foreign[part] = entry.offset
+    return commits
+
+
+def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> Inventory:
     """Fetch the app's inventory from the cluster.
 
     Raises:
         ClientError: the cluster does not respond.
     """
-    commits = read_commits(cluster, app)
+    commits = read_commits(admin, app)
     positions = commits.positions
-    counts = {name: len(topic.partitions) for name, topic in cluster.metadata().topics.items()}
+    counts = admin.partition_counts()
     named = _named(app, positions.values())
     similar = {
-        name for name in counts if kind_of(app, name) and not name.endswith(DEFINITION_SUFFIX)
+        name for name in counts if kind_of(app, name) and not name.endswith(_OF_EVERY_APP)
     } - named
     found = named | similar
     used = found if topology is None else {topic.name for topic in topology.internal_topics}
-    owners = _other_owners(cluster, app, similar | (named - used))
-    owners |= _hidden_owners(cluster, app, similar if topology is None else similar - used, counts)
+    owners = _other_owners(admin, app, similar | (named - used))
+    owners |= _hidden_owners(admin, app, similar if topology is None else similar - used, counts)
     own, unused = used - owners.keys(), found - used - owners.keys()
     watched = set() if topology is None else own | set(topology.source_topics())
-    described = describe_topics(cluster, watched & counts.keys())
+    described = admin.describe_topics(watched & counts.keys())
     return Inventory(
         app,
         positions,
         counts,
-        tuple(sorted({*own, definition_topic(app)} & counts.keys())),
+        tuple(sorted({*own, definition_topic(app), failure_topic(app)} & counts.keys())),
         tuple(sorted(unused & counts.keys())),
         commits.foreign,
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},
         {name: one.topic_id for name, one in described.items()},
         frozenset(commits.fresh),
-        () if topology is None or reset_topic(app) in counts else read_definitions(cluster, app),
+        () if topology is None or reset_topic(app) in counts else read_definitions(admin, app),
         frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
     )
 
@@ -181,37 +223,26 @@ def kind_of(app: str, topic: str) -> str | None:
     return next((kind for kind in _KINDS if topic.endswith(f"-{kind}")), None)
 
 
-def members_of(cluster: Cluster, app: str) -> tuple[GroupMember, ...]:
-    """The app's workers, as members of its group."""
-    try:
-        return describe_group(cluster, app).members
-    except ClientError as error:
-        if error.code != "GROUP_NOT_FOUND":
-            raise
-        return ()
-
-
 def _named(app: str, positions: Collection[TaskPosition]) -> set[str]:
     """The internal topics named in commits."""
     changelogs = {changelog_topic(app, name) for one in positions for name in one.stores}
     return changelogs | {topic for one in positions for topic in one.sent}
 
 
-def _other_owners(cluster: Cluster, app: str, topics: Collection[str]) -> dict[str, str]:
+def _other_owners(admin: Admin, app: str, topics: Collection[str]) -> dict[str, str]:
     """The given topics that another app uses, with its name: shop and shop-eu may collide."""
     if not topics:
         return {}
     found: dict[str, str] = {}
-    for group in list_groups(cluster):
-        name = group.group_id
+    for name in admin.group_names():
         if name != app and any(topic.startswith(f"{name}-") for topic in topics):
-            named = _named(name, committed_positions(cluster, name).values())
+            named = _named(name, admin.positions(name).values())
             found |= dict.fromkeys(named.intersection(topics), name)
     return found
 
 
 def _hidden_owners(
-    cluster: Cluster, app: str, topics: Collection[str], listed: Collection[str]
+    admin: Admin, app: str, topics: Collection[str], listed: Collection[str]
 ) -> dict[str, str]:
     """Like `_other_owners`, for apps whose groups the ACLs hide: their definition logs show them."""
     found: dict[str, str] = {}
@@ -220,9 +251,21 @@ def _hidden_owners(
             continue
         if theirs := [topic for topic in topics if kind_of(name, topic)]:
             try:
-                committed_positions(cluster, name)
+                admin.positions(name)
             except ClientError as error:
                 if error.code != NOT_ALLOWED:
                     raise
                 found |= dict.fromkeys(theirs, name)
     return found
+
+
+def state_folders(state_dir: Path | None, app: str) -> tuple[Path, ...]:
+    """Where workers of this machine keep an app's tables."""
+    folders = (state_dir / app, *state_dir.glob(f"worker-*/{app}")) if state_dir else ()
+    return tuple(path for path in folders if path.is_dir())
+
+
+def filled_topics(admin: Admin, topics: Iterable[str]) -> set[str]:
+    """Those that exist and are not empty."""
+    ranges = admin.offset_ranges(admin.partitions(topics))
+    return {part.topic for part, found in ranges.items() if found.record_count > 0}

@@ -7,19 +7,18 @@ and outlasts a reset: the app's outputs and their readers still have these keys.
 from __future__ import annotations
 
 import logging
-import time
 from typing import Final
 
-from flowlog.client.cluster import Cluster
+from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.first_keys import TwoSpellings
-from flowlog.streams.topology.compile import in_order
+from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import Topology
 
-from .control_log import append_to_log
+from .control_log import ControlLog
+from .creating import RECHECK_AFTER_S
 from .inventory import Inventory
-from .topics import RECHECK_AFTER_S
 
 log: Final = logging.getLogger("flowlog.streams.upgrade")
 
@@ -29,18 +28,18 @@ def spelling_topic(app: str) -> str:
     return f"{name_and_version(app)[0]}.key-spelling"
 
 
-def keep_first_spelling(cluster: Cluster, topology: Topology) -> None:
+def keep_first_spelling(admin: Admin, topology: Topology) -> None:
     """Record that the app has stored keys in format 1, if that makes a difference."""
     if not _serdes(topology):
         return
     topic = spelling_topic(topology.app)
-    append_to_log(cluster, topic, b'{"keys":"json"}')
+    ControlLog(admin, topic, dict[str, str]).append({"keys": "json"})
     log.info(
         "%s keeps the spelling of its keys, such as JSON's quotes: see %s", topology.app, topic
     )
 
 
-def choose_spelling(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+def choose_spelling(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Switch the app's key serdes to its spelling."""
     topic, serdes = spelling_topic(topology.app), _serdes(topology)
     is_first = topic in inventory.partition_counts
@@ -48,15 +47,14 @@ def choose_spelling(cluster: Cluster, topology: Topology, inventory: Inventory) 
         one.format > 1 and not one.at_ms for one in inventory.positions.values()
     )
     if serdes and is_just_converted and not is_first:
-        time.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
-        is_first = topic in cluster.topic_names()
+        admin.clock.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
+        is_first = topic in admin.partition_counts()
     for serde in serdes:
         serde.choose(is_first=is_first)
 
 
 def _serdes(topology: Topology) -> list[TwoSpellings]:
-    roots = [source.node for one in topology.sub_topologies for source in one.sources]
-    nodes: list[Node] = [*in_order(roots), *topology.global_tables]
+    nodes: list[Node] = [*all_steps(topology), *topology.global_tables]
     nodes += (node for _, node in topology.stores())
     holders = [*nodes, *(getattr(node, "topic", None) for node in nodes), *topology.external_topics]
     names = "key_serde", "state_key_serde", "input_key_serde"

@@ -7,28 +7,26 @@ that of a task without tables.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec.structs import replace
 
-from flowlog.client.cluster import Cluster
+from flowlog.client.bounded import read_records
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
-from flowlog.client.groups import alter_offsets
-from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
+from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
-from flowlog.streams.transports.kafka.ranges import read_ranges
 
-from .definition_log import record_definition
-from .inventory import Inventory, members_of
+from .inventory import Inventory, filled_topics
+from .logs import record_definition
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -46,15 +44,13 @@ class ChangelogEnd:
 
 
 def read_changelog_ends(
-    cluster: Cluster, topology: Topology, inventory: Inventory
+    admin: Admin, topology: Topology, inventory: Inventory
 ) -> dict[Partition, ChangelogEnd]:
     """Read all of the app's changelogs; empty partitions are left out."""
     topics = {topology.changelog_of(node) for _, node in topology.stores()}
-    counts = inventory.partition_counts
-    parts = [Partition(t, number) for t in topics for number in range(counts.get(t, 0))]
-    ranges = {part: range(end) for part, end in end_offsets(cluster, parts).items()}
+    ranges = admin.offset_ranges(admin.partitions(topics))
     found: dict[Partition, ChangelogEnd] = {}
-    for record in read_ranges(cluster, ranges):
+    for record in read_records(admin, ranges):
         end = found.setdefault(Partition(record.topic, record.partition), ChangelogEnd())
         if record.key == INPUTS_KEY:
             end.inputs = decode_inputs(record.value or b"")
@@ -64,7 +60,7 @@ def read_changelog_ends(
 
 
 def recover_offsets(
-    cluster: Cluster,
+    admin: Admin,
     topology: Topology,
     inventory: Inventory,
     ends: Mapping[Partition, ChangelogEnd],
@@ -73,19 +69,20 @@ def recover_offsets(
     positions: dict[Partition, TaskPosition] = {}
     for sub_topology in filter(may_resume, topology.sub_topologies):
         found = _positions(topology, sub_topology, inventory, ends)
-        if not _has_records_out_of_order(cluster, topology, sub_topology, found):
+        if not _has_records_out_of_order(admin, topology, sub_topology, found):
             positions |= found
     if not positions:
         return
     offsets = {part: position.offset for part, position in positions.items()}
     definition = define(topology, inventory.topic_ids)
-    record_definition(cluster, topology.app, definition, inventory.definitions)
+    record_definition(admin, topology.app, definition, inventory.definitions)
+    now_ms = admin.clock.now_ms()
     metadata = {
-        part: encode_position(replace(position, definition=definition.id))
+        part: encode_position(replace(position, definition=definition.id, commit_number=now_ms))
         for part, position in positions.items()
     }
     try:
-        alter_offsets(cluster, topology.app, offsets, metadata)
+        admin.set_offsets(topology.app, offsets, metadata)
     except ClientError as error:
         if error.code == GROUP_NOT_EMPTY:  # Another worker was quicker.
             return
@@ -134,7 +131,6 @@ def _positions(
                 positions[Partition(topic, number)] = TaskPosition(
                     max(times, default=-1),
                     stores=tuple(n.name for t, n in changelogs.items() if t in ids),
-                    commit_number=time.time_ns() // 1_000_000,
                     offset=max(offsets),
                     topic_id=ids[topic],
                 )
@@ -142,7 +138,7 @@ def _positions(
 
 
 def _has_records_out_of_order(
-    cluster: Cluster,
+    admin: Admin,
     topology: Topology,
     sub_topology: SubTopology,
     positions: Mapping[Partition, TaskPosition],
@@ -150,22 +146,22 @@ def _has_records_out_of_order(
     """Whether records wait in a topic that is read by time: only the commit knew which are processed."""
     own = {source.topic.name for source in sub_topology.sources if source.is_repartition}
     parts = [p for p in positions if p.topic in own and topology.is_merged_by_time(p.topic)]
-    ranges = {p: range(positions[p].offset, end) for p, end in end_offsets(cluster, parts).items()}
-    return any(record.key is not None for record in read_ranges(cluster, ranges))
+    ranges = {
+        p: OffsetRange(positions[p].offset, end) for p, end in admin.end_offsets(parts).items()
+    }
+    return any(record.key is not None for record in read_records(admin, ranges))
 
 
-def warn_of_repeated_results(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+def warn_of_repeated_results(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Call it for an app without offsets and state. It may be new, but then its outputs are empty."""
     inputs = set(topology.source_topics())
     outputs = {topic.name for topic in topology.external_topics} - inputs
     outputs -= {table.topic.name for table in topology.global_tables}
     outputs -= {one.topic.name for one in topology.connectors if one.kind == "source"}
-    if not outputs & inventory.partition_counts.keys() or not cluster.settings.reads_from_start:
+    if not outputs & inventory.partition_counts.keys() or not admin.settings.reads_from_start:
         return
-    topics = (inputs | outputs) & inventory.partition_counts.keys()
-    ranges = offset_ranges(cluster, [p for topic in topics for p in partitions_of(cluster, topic)])
-    filled = {part.topic for part, found in ranges.items() if found.end > found.start}
-    if filled & inputs and filled & outputs and not members_of(cluster, topology.app):
+    filled = filled_topics(admin, inputs | outputs)
+    if filled & inputs and filled & outputs and not admin.members(topology.app):
         log.warning(
             "%s has no offsets and reads %s from the start, but %s has records already. If the app"
             " wrote them, its offsets have expired or were reset, and it writes them again. To skip"
@@ -174,5 +170,5 @@ def warn_of_repeated_results(cluster: Cluster, topology: Topology, inventory: In
             min(filled & inputs),
             min(filled & outputs),
             move_command(topology.app, min(filled & inputs)),
-            cluster.settings.option,
+            admin.settings.option,
         )

@@ -8,46 +8,41 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-import msgspec
-
 from flowlog.base.logs import RARELY
-from flowlog.client.cluster import Cluster
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
-from flowlog.client.offsets import Partition, end_offsets
-from flowlog.client.topics import describe_topics, ids_differ
-from flowlog.streams.ports import CommitRefusedError
+from flowlog.client.topics import ids_differ
+from flowlog.streams.ports import Admin, Background, CommitRefusedError, Transport, Work
 from flowlog.streams.topology.patterns import Changes, pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import Matches, Topology
 
-from .control_log import append_to_log, read_log
-from .topics import RECHECK_AFTER_S
+from .control_log import ControlLog
+from .creating import RECHECK_AFTER_S
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
 WATCH_S: Final = 2.0
 
 
-def with_current_matches(cluster: Cluster, topology: Topology) -> Topology:
+def with_current_matches(admin: Admin, topology: Topology) -> Topology:
     """The topology with the topics that match now, for commands that run no tasks."""
     if not topology.patterns:
         return topology
-    return with_matches(topology, with_changes((), find_changes(cluster, topology, ())))
+    return with_matches(topology, with_changes((), find_changes(admin, topology, ())))
 
 
-def find_changes(cluster: Cluster, topology: Topology, matches: Matches) -> Changes:
+def find_changes(admin: Admin, topology: Topology, matches: Matches) -> Changes:
     """How the cluster's topics differ from `matches`.
 
     A topic that only another worker's pattern matches is left alone, or they would take turns.
     """
     ids = {match.topic: match.topic_id for match in matches if match is not None}
     counts = Counter(match.topic for match in matches if match is not None)
-    names = {name for name in cluster.topic_names() if pattern_of(topology, name)}
-    found = describe_topics(cluster, names | ids.keys())
+    names = {name for name in admin.partition_counts() if pattern_of(topology, name)}
+    found = admin.describe_topics(names | ids.keys())
     changes = {name: (ids[name], 0) for name in ids.keys() - found.keys()}
     for name, topic in found.items():
         if name not in ids or ids_differ(topic.topic_id, ids[name]):
@@ -62,26 +57,35 @@ def may_pass(error: Exception) -> bool:
     return isinstance(error, ClientError) and (is_transient(error) or error.code == TOPIC_NOT_FOUND)
 
 
+class _MatchLog(ControlLog[Changes]):
+    matches: Matches = ()
+
+    def take(self, offset: int, entry: Changes) -> None:
+        self.matches = with_changes(self.matches, entry)
+
+    def forget(self) -> None:
+        self.matches = ()
+
+
 class MatchWatch:
     """Compares the matching topics with those that the worker's tasks were started for.
 
-    It looks periodically in a thread of its own. Without patterns it does nothing.
+    It looks periodically in the background. Without patterns it does nothing.
     """
 
-    def __init__(self, cluster: Cluster, topology: Topology) -> None:
+    def __init__(self, transport: Transport, admin: Admin, topology: Topology) -> None:
         """Nothing connects yet."""
         self.has_changed = False
         """Whether the worker has to stop its tasks, and call `start` again."""
         self._has_lost_topic = False
-        self._cluster = cluster
+        self._admin = admin
         self._topology = topology
-        self._log = Partition(f"{topology.app}.matches", 0)
-        self._next_offset = 0
+        self._log = _MatchLog(admin, f"{topology.app}.matches", dict[str, tuple[str, int]])
+        self._transport = transport
         self._started: Matches = ()
-        self._latest: Matches = ()
         self._lock = threading.Lock()
-        self._stop = threading.Event()
-        self._thread: threading.Thread | None = None
+        self._is_closed = False
+        self._work: Background | None = None
 
     def start(self) -> Topology:
         """The topology with the topics that match now; later changes are relative to it.
@@ -94,11 +98,9 @@ class MatchWatch:
             return self._topology
         with self._lock:
             self._update()
-            self._started = self._latest
+            self._started = self._log.matches
             self.has_changed = self._has_lost_topic = False
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._watch, name="flowlog-matches", daemon=True)
-            self._thread.start()
+        self._work = self._work or self._transport.start("flowlog-matches", self._watch())
         topology = with_matches(self._topology, self._started)
         for pattern in topology.patterns:
             names = ", ".join(topology.topics_matching(pattern.name)) or "no topic yet"
@@ -115,8 +117,8 @@ class MatchWatch:
             except Exception as error:
                 log.warning("cannot check which topics match: %s", error, extra=RARELY)
                 self.has_changed |= not may_pass(error)  # Then `start` raises it.
-            self._has_lost_topic |= not set(self._started) <= {None, *self._latest}
-            self.has_changed |= self._latest != self._started
+            self._has_lost_topic |= not set(self._started) <= {None, *self._log.matches}
+            self.has_changed |= self._log.matches != self._started
         return self.has_changed
 
     def startable(self, parts: Sequence[tuple[str, int]]) -> Sequence[tuple[str, int]]:
@@ -135,32 +137,23 @@ class MatchWatch:
             raise CommitRefusedError("a topic that matched a pattern was deleted")
 
     def close(self) -> None:
-        """End the thread."""
-        self._stop.set()
-        if self._thread is not None:
-            self._thread.join()
+        """Stop looking."""
+        self._is_closed = True
+        if self._work is not None:
+            self._work.join()
 
-    def _watch(self) -> None:
-        while not self._stop.wait(WATCH_S):
+    def _watch(self) -> Work:
+        yield WATCH_S
+        while not self._is_closed:
             self.refresh()
+            yield WATCH_S
 
     def _update(self) -> None:
-        self._read()
-        changes = find_changes(self._cluster, self._topology, self._latest)
+        self._log.read()
+        changes = find_changes(self._admin, self._topology, self._log.matches)
         if any(count == 0 for _, count in changes.values()):
-            time.sleep(RECHECK_AFTER_S)  # This broker may not know a new topic yet.
-            changes = find_changes(self._cluster, self._topology, self._latest)
+            self._admin.clock.sleep(RECHECK_AFTER_S)  # This broker may not know a new topic yet.
+            changes = find_changes(self._admin, self._topology, self._log.matches)
         if changes:
-            append_to_log(self._cluster, self._log.topic, msgspec.json.encode(changes))
-            self._read()
-
-    def _read(self) -> None:
-        exists = self._log.topic in self._cluster.topic_names()
-        end_offset = end_offsets(self._cluster, [self._log])[self._log] if exists else 0
-        if end_offset < self._next_offset:  # Somebody has deleted the log.
-            self._latest, self._next_offset = (), 0
-        if end_offset == self._next_offset:
-            return
-        for record in read_log(self._cluster, self._log.topic, self._next_offset):
-            changes = msgspec.json.decode(record.value or b"", type=dict[str, tuple[str, int]])
-            self._latest, self._next_offset = with_changes(self._latest, changes), record.offset + 1
+            self._log.append(changes)
+            self._log.read()

@@ -6,36 +6,28 @@ These checks ask the cluster. `start_checks` has those that need only the invent
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Collection, Iterator, Mapping
 from math import inf
 from typing import Final
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.committed import committed_entries
-from flowlog.client.configs import settings_of
-from flowlog.client.consuming import RecordReader
+from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.client.offsets import (
+    OffsetRange,
     Partition,
-    end_offsets,
-    offset_ranges,
-    partitions_of,
-    start_offsets,
 )
 from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
 
-from .inventory import Inventory, kind_of, members_of
+from .inventory import Inventory, filled_topics, kind_of
 from .lost_offsets import may_resume
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
 
-def moved_offsets(
-    cluster: Cluster, topology: Topology, inventory: Inventory
-) -> Iterator[StateError]:
+def moved_offsets(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Errors for tables with state whose input offsets are missing or were set externally.
 
     A worker finds out more when it has restored the table; see `StateCheck`.
@@ -48,46 +40,35 @@ def moved_offsets(
         if not has_offsets and is_direct and may_resume(sub_topology):
             continue  # The next worker recovers them.
         for node in sub_topology.stores:
-            changelog = topology.changelog_of(node)
-            if changelog not in inventory.partition_counts:
-                continue
-            if not committed.isdisjoint(topics):
-                continue
-            ranges = offset_ranges(cluster, partitions_of(cluster, changelog))
-            if any(found.end > found.start for found in ranges.values()):
+            if committed.isdisjoint(topics) and filled_topics(admin, [topology.changelog_of(node)]):
                 yield offsets_moved(
                     topology.app,
                     f"table {node.name} has state, but the offsets of {', '.join(topics)} are gone"
                     " or were set by another program",
                     topics[0],
                 )
-    yield from foreign_offsets(cluster, topology, inventory)
+    yield from foreign_offsets(admin, topology, inventory)
 
 
-def foreign_offsets(
-    cluster: Cluster, topology: Topology, inventory: Inventory
-) -> Iterator[StateError]:
+def foreign_offsets(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Fetch the inputs of `counted_again` and run it, unless the app committed all offsets."""
-    offsets = {**inventory.foreign_offsets, **_deleted_offsets(cluster, topology, inventory)}
+    offsets = {**inventory.foreign_offsets, **_deleted_offsets(admin, topology, inventory)}
     if not offsets:
         return
-    changelogs = {topology.changelog_of(node) for _, node in topology.stores()}
-    known = changelogs & inventory.partition_counts.keys()
-    ranges = offset_ranges(cluster, [p for topic in known for p in partitions_of(cluster, topic)])
-    filled = {part.topic for part, found in ranges.items() if found.end > found.start}
-    yield from counted_again(topology, offsets, end_offsets(cluster, offsets), filled)
+    filled = filled_topics(admin, {topology.changelog_of(node) for _, node in topology.stores()})
+    yield from counted_again(topology, offsets, admin.end_offsets(offsets), filled)
 
 
 def _deleted_offsets(
-    cluster: Cluster, topology: Topology, inventory: Inventory
+    admin: Admin, topology: Topology, inventory: Inventory
 ) -> dict[Partition, int]:
     """Offset 0 for the topics that the app has read, and that have no offsets any more."""
     committed = {topic for topic, _ in inventory.positions}
     committed |= {part.topic for part in (*inventory.foreign_offsets, *inventory.fresh)}
     topics = [t for t in topology.stream_topics() - committed if inventory.is_same_topic(t)]
-    if not topics or not cluster.settings.reads_from_start or members_of(cluster, topology.app):
+    if not topics or not admin.settings.reads_from_start or admin.members(topology.app):
         return {}  # A worker that has just joined has yet to commit.
-    return {part: 0 for topic in topics for part in partitions_of(cluster, topic)}
+    return {part: 0 for topic in topics for part in admin.partitions([topic])}
 
 
 def counted_again(
@@ -140,7 +121,7 @@ def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]
 
 
 def stranded_records(
-    cluster: Cluster, topology: Topology, inventory: Inventory
+    admin: Admin, topology: Topology, inventory: Inventory
 ) -> Iterator[StateError]:
     """Errors for repartition topics that no step reads any more, with input for a remaining table.
 
@@ -159,7 +140,7 @@ def stranded_records(
         and (tables.intersection(position.stores) if position.stores else has_new)
     }
     for topic in sorted(stranded):
-        if _has_unread_records(cluster, app, topic):
+        if _has_unread_records(admin, app, topic):
             yield StateError(
                 f"no step reads {topic} any more, but it has unprocessed records",
                 code="STEP_RENAMED",
@@ -169,60 +150,59 @@ def stranded_records(
             )
 
 
-def _has_unread_records(cluster: Cluster, app: str, topic: str) -> bool:
-    """Whether more than marks, which have no key, follow the app's offsets. True after a timeout."""
-    offsets = dict.fromkeys(partitions_of(cluster, topic), 0)
-    for entry in committed_entries(cluster, app):
-        if entry.topic == topic:
-            offsets[Partition(topic, entry.partition)] = entry.offset
-    deadline_s = time.monotonic() + cluster.timeout_s
-    with RecordReader(cluster, group=None, committed_only=True) as reader:
-        reader.assign(offsets)
-        while offsets and time.monotonic() < deadline_s:
-            for item in reader.poll(0.1):
-                if isinstance(item, Partition):
-                    offsets.pop(item, None)
-                elif item.key is not None:
-                    return True
-    return bool(offsets)
+def _has_unread_records(admin: Admin, app: str, topic: str) -> bool:
+    """Whether more than marks, which have no key, follow the app's offsets."""
+    read, ranges = _offsets_of(admin, app), stable_ranges(admin, admin.partitions([topic]))
+    unread = {part: OffsetRange(read.get(part, 0), one.end) for part, one in ranges.items()}
+    return any(record.key is not None for record in read_records(admin, unread))
 
 
-def report_deleted_input(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+def _offsets_of(admin: Admin, app: str) -> dict[Partition, int]:
+    return {Partition(one.topic, one.partition): one.offset for one in admin.commits(app)}
+
+
+def missing_input(
+    admin: Admin, sources: Collection[str], topology: Topology | None
+) -> Iterator[str]:
+    """Warnings of input topics that have lost records, which recomputed tables will lack."""
+    for topic in sorted(topology.stream_topics().intersection(sources)) if topology else ():
+        if "compact" in admin.topic_settings(topic).get("cleanup.policy", ""):
+            yield f"{topic} is compacted: the new tables will lack the records that it has dropped"
+    ranges = admin.offset_ranges(admin.partitions(sources))
+    for topic in sorted({part.topic for part, found in ranges.items() if found.start}):
+        yield f"the first records of {topic} were deleted: the new tables will lack them"
+
+
+def report_deleted_input(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Log the input that retention deleted while the app was down."""
     topics = set(topology.source_topics()) & inventory.partition_counts.keys()
     offsets = {
-        Partition(entry.topic, entry.partition): entry.offset
-        for entry in committed_entries(cluster, topology.app)
-        if entry.topic in topics and entry.offset > 0
+        p: at for p, at in _offsets_of(admin, topology.app).items() if at and p.topic in topics
     }
-    for part, start in sorted(start_offsets(cluster, offsets).items()):
-        if start > offsets[part]:
+    for part, held in sorted(admin.offset_ranges(offsets).items()):
+        if held.start > offsets[part]:
             log.error(
                 "%s: offsets %d to %d of %s were deleted before the app read them, so its results"
                 " lack these records. Check the topic's retention",
                 topology.app,
                 offsets[part],
-                start - 1,
+                held.start - 1,
                 part,
             )
 
 
-def report_expired_deletes(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Log the tables whose topics may have dropped deletes while the app was down."""
     last_ms = max((position.at_ms for position in inventory.positions.values()), default=0)
-    down_ms = time.time_ns() // 1_000_000 - last_ms
+    down_ms = admin.clock.now_ms() - last_ms
     tables = topology.table_topics()
     for topic in sorted(tables & inventory.tables & inventory.partition_counts.keys()):
-        if not last_ms or down_ms < _deletes_kept_ms(cluster, topic):
+        if not last_ms or down_ms < _deletes_kept_ms(admin, topic):
             continue
-        ends = end_offsets(cluster, partitions_of(cluster, topic))
-        read = {
-            Partition(topic, entry.partition): entry.offset
-            for entry in committed_entries(cluster, topology.app)
-            if entry.topic == topic
-        }
+        ends = admin.end_offsets(admin.partitions([topic]))
+        read = _offsets_of(admin, topology.app)
         has_changed = any(end > read.get(part, 0) + 1 for part, end in ends.items())  # 1: a marker
-        if has_changed and not members_of(cluster, topology.app):
+        if has_changed and not admin.members(topology.app):
             log.error(
                 "%s: the app was down for longer than %s keeps deletes (delete.retention.ms), so its"
                 " table may keep rows that were deleted meanwhile. To recompute all tables: flowlog"
@@ -230,11 +210,11 @@ def report_expired_deletes(cluster: Cluster, topology: Topology, inventory: Inve
                 topology.app,
                 topic,
                 topology.app,
-                cluster.settings.option,
+                admin.settings.option,
             )
 
 
-def _deletes_kept_ms(cluster: Cluster, topic: str) -> float:
-    settings = settings_of(cluster, topic)
+def _deletes_kept_ms(admin: Admin, topic: str) -> float:
+    settings = admin.topic_settings(topic)
     is_compacted = "compact" in settings.get("cleanup.policy", "compact")
     return int(settings.get("delete.retention.ms") or DELETES_KEPT_MS) if is_compacted else inf

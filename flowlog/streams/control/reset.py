@@ -6,31 +6,52 @@ to the last, and no worker starts meanwhile. Nor does another reset; see `reset_
 
 from __future__ import annotations
 
-import logging
-import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.configs import settings_of
 from flowlog.client.errors import ClientError
-from flowlog.client.groups import alter_offsets, delete_group
-from flowlog.client.offsets import Partition, end_offsets, partitions_of, start_offsets
-from flowlog.client.positions import Anchor, Position, resolve
-from flowlog.client.topics import delete_topic
+from flowlog.client.groups import GroupMember
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.positions import Anchor, Position
+from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.positions import NOTHING_READ
-from flowlog.streams.topology.names import reset_topic
+from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.transports.kafka.sender import end_transaction_of
 
-from .inventory import Inventory, kind_of, members_of
+from .inventory import Inventory, kind_of, state_folders, take_inventory
+from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
+from .logs import VersionLog
 from .reset_lock import Attempt, ResetLock, read_attempts
 
-log: Final = logging.getLogger("flowlog.streams.reset")
+OwnTopics = Literal["skip", "reread"] | None
+FROM_START: Final = Position(Anchor.START)
+
+
+@dataclass(frozen=True, slots=True)
+class ResetFacts:
+    """What a reset is planned from.
+
+    attempts: of a reset that has begun and not ended.
+    ranges: of the partitions of the topics that the app reads.
+    begins: where `begin` is in these partitions; empty for the start.
+    live: the inventory of the live version, if the code has another version.
+    """
+
+    inventory: Inventory
+    topology: Topology | None
+    begin: Position
+    members: Sequence[GroupMember]
+    attempts: Sequence[Attempt]
+    letters: Sequence[Letter]
+    ranges: Mapping[Partition, OffsetRange]
+    begins: Mapping[Partition, int]
+    state: tuple[Path, ...]
+    live: Inventory | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +75,7 @@ class ResetPlan:
     producers: tuple[str, ...]
     rewritten: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()
+    topology: Topology | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -61,42 +83,49 @@ class ResetPlan:
         return not (self.topics or self.sources or self.state)
 
 
-def plan_reset(
-    cluster: Cluster,
-    inventory: Inventory,
-    begin: Position,
-    *,
-    topology: Topology | None,
-    state_dir: Path,
-    own_topics: Literal["skip", "reread"] | None = None,
-) -> ResetPlan:
-    """Plan a reset without changing anything.
+def survey_reset(
+    admin: Admin,
+    app: str,
+    topology: Topology | None = None,
+    begin: Position = FROM_START,
+    state_dir: Path | None = None,
+) -> ResetFacts:
+    """Ask the cluster; nothing changes. `app`: the application id."""
+    name, inventory = name_and_version(app)[0], take_inventory(admin, app, topology)
+    live = application_id(name, VersionLog(admin, name).refresh().live) if topology else app
+    admin.refuse_hidden(inventory.unlisted_topics)
+    attempts = read_attempts(admin, app)
+    read = {topic for topic, _ in inventory.positions} | _own_inputs(inventory, attempts, topology)
+    read |= set(topology.source_topics() if topology else ())
+    ranges = admin.offset_ranges(admin.partitions(read - _own_topics(inventory, attempts)))
+    begins = {part: one.end for part, one in ranges.items() if begin.anchor is Anchor.END}
+    if begin.anchor is Anchor.TIME:
+        begins = admin.offsets_at(ranges, max(0, begin.number))
+    # Without the app's code, only the names of its topics show that it may have an aggregate.
+    has_commands = any(topic.endswith("-commands") for topic in read)
+    letters = open_letters(admin, app, topology) if has_commands else ()
+    members, state = admin.members(app), state_folders(state_dir, app)
+    other = None if live == app else take_inventory(admin, live)
+    return ResetFacts(
+        inventory, topology, begin, members, attempts, letters, ranges, begins, state, other
+    )
 
-    `own_topics`: what to do with the old records of topics that the app both writes and reads.
+
+def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
+    """`own_topics`: what to do with the old records of topics that the app both writes and reads.
 
     Raises:
-        StateError: workers of the app are running, or `own_topics` is needed. Only "reread" allows
-            that commands are sent again.
+        StateError: the reset would lose or repeat something, or it is not possible now. Only "reread"
+            allows that commands are sent again.
     """
-    refuse_running(cluster, inventory)
-    cluster.refuse_hidden(inventory.unlisted_topics)
-    attempts = read_attempts(cluster, inventory.app) if inventory.is_resetting else []
-    left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
-    own = {*inventory.internal_topics, *inventory.abandoned_topics, *inventory.cron_topics, *left}
-    own_inputs = _own_inputs(inventory, attempts, topology)
-    committed = {topic for topic, _ in inventory.positions} | own_inputs
-    if topology is not None:
-        committed |= set(topology.source_topics())
-    sources = sorted((committed & inventory.partition_counts.keys()) - own)
-    offsets: Mapping[Partition, int] = {}
-    if begin.anchor is not Anchor.START:
-        moved = sorted(set(sources) - _whole_topics(topology))
-        wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
-        offsets = resolve(cluster, begin, wanted)
+    inventory, topology = facts.inventory, facts.topology
+    _refuse_other_version(inventory.app, facts.live)
+    _refuse_running(inventory, facts.members)
+    sources = sorted({part.topic for part in facts.ranges})
     app = inventory.app
     _refuse_repeated_commands(inventory, own_topics)
-    rewritten = sorted(own_inputs.intersection(sources))
-    if rewritten and own_topics is None and begin.anchor is not Anchor.END:
+    rewritten = sorted(_own_inputs(inventory, facts.attempts, topology).intersection(sources))
+    if rewritten and own_topics is None and facts.begin.anchor is not Anchor.END:
         raise StateError(
             f"{app} writes {', '.join(rewritten)} again after a reset, and also reads it: the"
             " records would count twice",
@@ -105,18 +134,57 @@ def plan_reset(
             " writes them; --own-topics reread counts them too",
         )
     skipped = rewritten if own_topics == "skip" else []
-    for topic in skipped:
-        offsets = {**offsets, **end_offsets(cluster, partitions_of(cluster, topic))}
+    refuse_unsent_commands(app, facts.letters, "reset")
+    whole = _whole_topics(topology)
+    offsets = {part: at for part, at in facts.begins.items() if part.topic not in whole}
+    offsets |= {part: one.end for part, one in facts.ranges.items() if part.topic in skipped}
+    own = tuple(sorted(_own_topics(inventory, facts.attempts)))
     return ResetPlan(
         app,
-        tuple(sorted(own)),
+        own,
         tuple(sources),
         offsets,
-        state_folders(state_dir, app),
+        facts.state,
         inventory.producers,
         tuple(rewritten),
         tuple(skipped),
+        topology,
     )
+
+
+def connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) -> Iterator[str]:
+    """What a reset means for sources and sinks. Without the code, their topics give them away."""
+    if topology is None:
+        prefix = f"{name_and_version(app)[0]}-"
+        if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
+            yield "sources keep their positions; sinks of steps and tables get all results again"
+        return
+    for one in topology.connectors:
+        if one.kind == "source":
+            yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
+        elif one.is_table:
+            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more"
+        elif one.owns_topic:
+            yield f"warning: sink {one.name} appends all results again: empty its target first"
+
+
+def _own_topics(inventory: Inventory, attempts: Sequence[Attempt]) -> set[str]:
+    left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
+    return {*inventory.internal_topics, *inventory.abandoned_topics, *inventory.cron_topics, *left}
+
+
+def _refuse_other_version(app: str, live: Inventory | None) -> None:
+    """Resetting a version that cannot start would look like a success and change nothing."""
+    if live is None:
+        return
+    (name, version), live_version = name_and_version(app), name_and_version(live.app)[1]
+    if version < live_version or live.positions or live.is_resetting:
+        raise StateError(
+            f"this is version {version} of {name}, but version {live_version} is live",
+            code="VERSION_NOT_LIVE",
+            hint="to reset the live version, give the app's name instead of its code",
+            try_command=f"flowlog app reset {name}",
+        )
 
 
 def _refuse_repeated_commands(inventory: Inventory, own_topics: str | None) -> None:
@@ -151,28 +219,8 @@ def _whole_topics(topology: Topology | None) -> set[str]:
     return tables.union(*topology.aggregate_topics())
 
 
-def shortened(cluster: Cluster, topics: Collection[str]) -> list[str]:
-    """The topics whose earliest records were deleted, so recomputed tables will miss them."""
-    parts = [part for topic in topics for part in partitions_of(cluster, topic)]
-    return sorted({part.topic for part, start in start_offsets(cluster, parts).items() if start})
-
-
-def compacted(cluster: Cluster, topics: Collection[str]) -> list[str]:
-    """The topics that keep only the last record of each key."""
-    return sorted(
-        t for t in topics if "compact" in settings_of(cluster, t).get("cleanup.policy", "")
-    )
-
-
-def state_folders(state_dir: Path, app: str) -> tuple[Path, ...]:
-    """Where workers of this machine keep an app's tables."""
-    folders = (state_dir / app, *state_dir.glob(f"worker-*/{app}"))
-    return tuple(path for path in folders if path.is_dir())
-
-
-def refuse_running(cluster: Cluster, inventory: Inventory) -> None:
+def _refuse_running(inventory: Inventory, members: Sequence[GroupMember]) -> None:
     """Raises StateError, APP_RUNS, with the workers' addresses."""
-    members = members_of(cluster, inventory.app)
     if not members:
         return
     owners = {one.owner for one in inventory.positions.values() if one.producer or one.owner}
@@ -186,37 +234,50 @@ def refuse_running(cluster: Cluster, inventory: Inventory) -> None:
     )
 
 
-def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
-    """Execute the plan.
+def apply_reset(admin: Admin, plan: ResetPlan) -> int:
+    """Return how many dead letters it has dropped, because their records are read again.
 
     Raises:
         ClientError: the cluster refuses; running the reset again resumes it.
         StateError: another reset runs; or another process holds a local store, and the app can go on
             as it is.
     """
-    lock = ResetLock(cluster, plan.app, topics=plan.topics, rewritten=plan.rewritten)
+    store = AppLetters(admin, plan.app, plan.topology)  # If ACLs hide them, nothing changes.
+    lock = ResetLock(admin, plan.app, topics=plan.topics, rewritten=plan.rewritten)
     lock.wait_until_free()
     for folder in plan.state:  # First, so that a store in use does not leave the app locked.
         delete_stores(folder)
     lock.take()
     try:
-        left = set(plan.topics).intersection(cluster.topic_names())
+        left = set(plan.topics).intersection(admin.partition_counts())
         delete_resources(
-            cluster, plan.app, topics=left, producers=plan.producers, before_step=lock.keep
+            admin, plan.app, topics=left, producers=plan.producers, before_step=lock.keep
         )
         if plan.offsets:
             lock.keep()
             metadata = dict.fromkeys(plan.offsets, NOTHING_READ)
-            alter_offsets(cluster, plan.app, plan.offsets, metadata)
+            admin.set_offsets(plan.app, plan.offsets, metadata)
+        count = _drop_letters(admin, plan, store, lock)
         lock.keep()
-        _delete_topics(cluster, [reset_topic(plan.app)], lambda: None)
+        _delete_topics(admin, [reset_topic(plan.app)], lambda: None)
     except BaseException:
         lock.release()
         raise
+    return count
+
+
+def _drop_letters(admin: Admin, plan: ResetPlan, store: AppLetters, lock: ResetLock) -> int:
+    """Before workers may start: a replay would count its record twice, and new letters must stay."""
+    letters = [letter for letter in store.read() if not letter.is_settled]
+    ranges = admin.offset_ranges(admin.partitions({x.origin[0] for x in letters if x.origin}))
+    letters = read_again(letters, {**{p: one.start for p, one in ranges.items()}, **plan.offsets})
+    lock.keep()
+    store.ask(letters, "dropped", READ_AGAIN)
+    return len(letters)
 
 
 def delete_resources(
-    cluster: Cluster,
+    admin: Admin,
     app: str,
     *,
     topics: Collection[str],
@@ -229,27 +290,25 @@ def delete_resources(
     """
     for producer in producers:  # fence killed workers, which may still be alive
         before_step()
-        end_transaction_of(cluster.settings, producer)
+        admin.end_transaction_of(producer)
     before_step()
     try:
-        delete_group(cluster, app)
+        admin.delete_group(app)
     except ClientError as error:
         if error.code != "GROUP_NOT_FOUND":
             raise
     in_order = sorted(topics, key=lambda topic: (kind_of(app, topic) == "changelog", topic))
-    _delete_topics(cluster, in_order, before_step)
+    _delete_topics(admin, in_order, before_step)
 
 
-def _delete_topics(
-    cluster: Cluster, topics: Sequence[str], before_step: Callable[[], None]
-) -> None:
+def _delete_topics(admin: Admin, topics: Sequence[str], before_step: Callable[[], None]) -> None:
     """Waits until they are gone, so that a worker started right away does not see them."""
     for topic in topics:
         before_step()
-        delete_topic(cluster, topic)
-    deadline_s = time.monotonic() + cluster.timeout_s
-    while left := set(topics).intersection(cluster.topic_names()):
-        if time.monotonic() > deadline_s:
+        admin.delete_topic(topic)
+    deadline_s = admin.clock.monotonic_s() + admin.settings.timeout_s
+    while left := set(topics).intersection(admin.partition_counts()):
+        if admin.clock.monotonic_s() > deadline_s:
             raise ClientError(f"topic {min(left)} is still there", code="TIMED_OUT")
         before_step()
-        time.sleep(0.05)
+        admin.clock.sleep(0.05)

@@ -8,7 +8,6 @@ takes over, and the earlier one stops before its next step. No two machines' clo
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -16,14 +15,13 @@ from uuid import uuid4
 
 import msgspec
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
 from flowlog.streams.topology.names import reset_topic
 
-from .control_log import append_to_log, read_log
-from .topics import RECHECK_AFTER_S
+from .control_log import ControlLog
+from .creating import RECHECK_AFTER_S
 
 log: Final = logging.getLogger("flowlog.streams.reset")
 
@@ -45,25 +43,18 @@ class Attempt(msgspec.Struct, frozen=True):
     holder: str = ""
 
 
-def read_attempts(cluster: Cluster, app: str) -> list[Attempt]:
+def read_attempts(admin: Admin, app: str) -> list[Attempt]:
     """The records of the reset topic; none if no reset is under way."""
-    topic = reset_topic(app)
-    try:
-        records = read_log(cluster, topic) if topic in cluster.topic_names() else []
-    except ClientError:
-        if topic in cluster.topic_names():
-            raise
-        return []  # The reset has just finished.
-    return [msgspec.json.decode(record.value or b"", type=Attempt) for record in records]
+    return ControlLog(admin, reset_topic(app), Attempt).read().entries
 
 
 class ResetLock:
     """One reset's hold on an app. Its methods raise StateError, RESET_RUNS, if another one has it."""
 
     def __init__(
-        self, cluster: Cluster, app: str, *, topics: Sequence[str], rewritten: Sequence[str]
+        self, admin: Admin, app: str, *, topics: Sequence[str], rewritten: Sequence[str]
     ) -> None:
-        self._cluster = cluster
+        self._admin = admin
         self._app = app
         self._own = Attempt(tuple(topics), tuple(rewritten), holder=uuid4().hex)
         self._last = Attempt()
@@ -79,9 +70,9 @@ class ResetLock:
             self._app,
             LEASE_S,
         )
-        deadline_s = time.monotonic() + LEASE_S
-        while time.monotonic() < deadline_s:
-            time.sleep(POLL_S)  # Clients are not notified when a topic is deleted.
+        deadline_s = self._admin.clock.monotonic_s() + LEASE_S
+        while self._admin.clock.monotonic_s() < deadline_s:
+            self._admin.clock.sleep(POLL_S)  # Clients are not notified when a topic is deleted.
             if self._read() != self._last:
                 raise self._other_reset()
 
@@ -91,7 +82,7 @@ class ResetLock:
 
     def keep(self) -> None:
         """Call it before each step."""
-        if time.monotonic() - self._renewed_s >= RENEW_S:
+        if self._admin.clock.monotonic_s() - self._renewed_s >= RENEW_S:
             self.take()
 
     def release(self) -> None:
@@ -100,21 +91,21 @@ class ResetLock:
             self._append("")
 
     def _append(self, holder: str) -> None:
-        started_s = time.monotonic()
+        started_s = self._admin.clock.monotonic_s()
         if self._read() != self._last:  # Also, the append would create a finished reset's topic.
             raise self._other_reset()
         entry = msgspec.structs.replace(self._own, number=self._last.number + 1, holder=holder)
-        append_to_log(self._cluster, reset_topic(self._app), msgspec.json.encode(entry))
+        ControlLog(self._admin, reset_topic(self._app), Attempt).append(entry)
         if self._read(is_written=True) != entry:
             raise self._other_reset()
         self._last, self._renewed_s = entry, started_s
 
     def _read(self, *, is_written: bool = False) -> Attempt:
         """The last entry that counts."""
-        attempts = read_attempts(self._cluster, self._app)
+        attempts = read_attempts(self._admin, self._app)
         if not attempts and (is_written or self._last.number):
-            time.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
-            attempts = read_attempts(self._cluster, self._app)
+            self._admin.clock.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
+            attempts = read_attempts(self._admin, self._app)
         last = Attempt()
         for attempt in attempts:
             if attempt.number == last.number + 1:

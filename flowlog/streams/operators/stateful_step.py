@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Protocol
 
-from flowlog.streams.context import State
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed
@@ -17,6 +16,12 @@ from .rows import LEFT, OnFailure, Record
 from .timers import StreamTimers, WallClockTimers
 
 
+class StateCell(Protocol):
+    """Where the function finds the state of the current key, and leaves the new one."""
+
+    value: Any
+
+
 class StatefulStep(KeyedStates):
     """One partition of a stateful step; its states are stored like a table's."""
 
@@ -26,7 +31,7 @@ class StatefulStep(KeyedStates):
         store: Store,
         serde: Serde[Any],
         call: Callable[[Any], Sequence[Any]],
-        state: State[Any],
+        state: StateCell,
         *,
         bind: Bind | None,
         needs_guard: bool,

@@ -9,11 +9,11 @@ from functools import cached_property
 from flowlog.client.cluster import Cluster
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
-from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.transports.direct.transport import admin_of
 
+from .local import GlobalTables, QueriedTask
 from .owners import Owners
 
 
@@ -25,18 +25,18 @@ class QueryClient:
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         """The app's topics must already exist."""
         self.topology = topology
-        self.owners = Owners(cluster, topology.app, topology)
+        self.owners = Owners(admin_of(cluster), topology.app, topology)
         self.access = cluster.settings.http
         self._cluster = cluster
 
     @property
-    def global_rows(self) -> GlobalRows:
+    def global_rows(self) -> GlobalTables:
         raise ConfigError(
             "global tables are only available in workers",
             hint="query them in a step, or read their topics",
         )
 
-    def running(self) -> Mapping[TaskId, Task]:
+    def running(self) -> Mapping[TaskId, QueriedTask]:
         return {}
 
     def member_id(self) -> str:

@@ -10,13 +10,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import NotHereError, StateError, StoreClosedError
 from flowlog.streams.state.store import Store
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.rekeying import window_in_keys
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -27,12 +28,27 @@ from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows
 from .query import Page, Query, read_page
 
-if TYPE_CHECKING:  # Declaring an app must not load the runtime.
-    from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-    from flowlog.streams.runtime.tasks.task import Task
-
 WAIT_S: Final = 5.0
 """A waiting step blocks its worker and, during a rebalance, the whole group."""
+
+
+class QueriedTask(Protocol):
+    """What a query reads of a task, as of its last commit."""
+
+    sub_topology: SubTopology
+    stores: dict[str, Store]
+    committed_offsets: dict[str, int]
+    committed_position: TaskPosition
+    is_loaded: bool
+
+    @property
+    def partition(self) -> int: ...
+
+    def serves(self, table: str) -> bool: ...
+
+
+class GlobalTables(Protocol):
+    def of(self, table: str, /) -> Mapping[bytes, bytes]: ...
 
 
 class TaskHost(Protocol):
@@ -43,7 +59,7 @@ class TaskHost(Protocol):
         """The app."""
         ...
 
-    def running(self) -> Mapping[TaskId, Task]:
+    def running(self) -> Mapping[TaskId, QueriedTask]:
         """The tasks that run here; restoring ones are not in it."""
         ...
 
@@ -60,7 +76,7 @@ class TaskHost(Protocol):
         ...
 
     @property
-    def global_rows(self) -> GlobalRows:
+    def global_rows(self) -> GlobalTables:
         """The global tables."""
         ...
 
@@ -201,7 +217,7 @@ class LocalTables:
         sub_topology, node = self.node(query.table)
         task_id = TaskId(sub_topology.number, partition)
         task = self._host.running().get(task_id)
-        if task is not None and query.table in task.backfills.incomplete:
+        if task is not None and task.is_loaded and not task.serves(query.table):
             raise NotHereError(
                 f"partition {partition} of table {query.table!r} is being backfilled"
             )
@@ -264,7 +280,7 @@ class Read(Protocol):
         ...
 
 
-def position_of(task: Task) -> dict[str, int]:
+def position_of(task: QueriedTask) -> dict[str, int]:
     """The committed input of a task, as `{"clicks-3": 9120}`."""
     return {f"{topic}-{task.partition}": at for topic, at in task.committed_offsets.items()}
 

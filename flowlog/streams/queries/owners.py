@@ -11,9 +11,9 @@ import time
 from math import inf
 from typing import Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
-from flowlog.streams.stored.positions import TaskPosition, committed_positions
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import TaskId, Topology
 
 REFRESH_INTERVAL_S: Final = 0.2
@@ -23,10 +23,10 @@ LEASE_S: Final = 2.0
 class Owners:
     """A thread-safe cache of task owners, refreshed on a miss and when the lease ends."""
 
-    def __init__(self, cluster: Cluster, group: str, topology: Topology) -> None:
+    def __init__(self, admin: Admin, group: str, topology: Topology) -> None:
         self.problem = ""
         """The error from the last refresh, if it failed."""
-        self._cluster = cluster
+        self._admin = admin
         self._group = group
         self._topology = topology
         self._lock = threading.Lock()
@@ -36,7 +36,7 @@ class Owners:
     @property
     def bootstrap(self) -> str:
         """The address of the cluster."""
-        return self._cluster.settings.bootstrap
+        return self._admin.settings.bootstrap
 
     def get(self, task_id: TaskId) -> str | None:
         """The owner's cached HOST:PORT; "" if it serves no queries, None if unknown."""
@@ -84,7 +84,7 @@ class Owners:
     def _find(self) -> dict[TaskId, TaskPosition]:
         sources = set(self._topology.source_topics())
         latest: dict[TaskId, TaskPosition] = {}
-        for (topic, partition), position in committed_positions(self._cluster, self._group).items():
+        for (topic, partition), position in self._admin.positions(self._group).items():
             if topic in sources:
                 task_id = TaskId(self._topology.sub_topology_of(topic).number, partition)
                 known = latest.get(task_id, position)

@@ -94,13 +94,13 @@ class Backfiller:
     def _assign(self, wanted: Mapping[TopicPart, Task]) -> None:
         self._reading = {}
         offsets = self._fit_ranges(wanted) if wanted else {}
-        self._reader = self._reader or self._links.view.open_reader()
+        self._reader = self._reader or self._links.admin.open_reader()
         self._reader.assign(offsets)
         self._reading = {part: wanted[part] for part in offsets}
 
     def _fit_ranges(self, tasks: Mapping[TopicPart, Task]) -> dict[TopicPart, int]:
         """Limit the backfills to what their partitions hold; return where the unfinished ones go on."""
-        ranges = self._links.view.offset_ranges([Partition(*part) for part in tasks])
+        ranges = self._links.admin.offset_ranges([Partition(*part) for part in tasks])
         offsets = {}
         for part, task in tasks.items():
             one, held = task.backfills.pending[0], ranges[Partition(*part)]
@@ -125,7 +125,7 @@ class Backfiller:
         if not messages and seen_end <= one.offset:
             return
         if (messages[0].offset() if messages else seen_end) > one.offset + 1:  # 1: a marker
-            start_offset = self._links.view.offset_ranges([place])[place].start
+            start_offset = self._links.admin.offset_ranges([place])[place].start
             self._warn_of_deleted(task, min(start_offset, one.end_offset))
         offset = max(seen_end, messages[-1].offset() + 1 if messages else 0)
         count = bisect_left(messages, one.end_offset, key=lambda message: message.offset())
@@ -144,10 +144,10 @@ class Backfiller:
         if links.clock.monotonic_s() < self._next_check_s:
             return
         try:
-            positions = links.quick_view.positions(links.app)
+            positions = links.quick_admin.positions(links.app)
             parts = {Partition(t.backfills.pending[0].topic, t.partition): t for t in tasks}
             done = [part for part in parts if self._is_written(part.topic, positions)]
-            ends = links.quick_view.end_offsets(done) if done else {}
+            ends = links.quick_admin.end_offsets(done) if done else {}
         except ClientError as error:
             log.warning("%s: cannot follow a backfill: %s", links.app, error, extra=RARELY)
             ends = {}

@@ -70,7 +70,7 @@ class Committer:
             return
         self.has_new_tasks = False
         topics = self._links.topics
-        detect_backlogs(self._links.view, topics.topology, topics.counts, self._tasks.running)
+        detect_backlogs(self._links.admin, topics.topology, topics.counts, self._tasks.running)
         self.commit()
         self.commit()
 
@@ -138,7 +138,7 @@ class Committer:
         self._tasks.counters.note_commit(self.last_commit_s - started_s)
         if offsets:
             self.on_commit(started_s)
-        links.topics.maybe_trim(tasks)
+        links.topics.maybe_trim(offsets)
         if released:
             self._note_changelog_ends([task for task in tasks if task.id in released])
         if links.clock.monotonic_s() >= self._next_store_flush_s:
@@ -234,7 +234,7 @@ class Committer:
             for store, topic in task.pipeline.written_changelogs().items()
         }
         try:
-            ends = self._links.view.end_offsets(written)
+            ends = self._links.admin.end_offsets(written)
             ahead = commits_ahead(self._links.input, tasks) if written else {}
             for partition, end in ends.items():
                 task, store = written[partition]

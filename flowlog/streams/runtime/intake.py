@@ -6,6 +6,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
+from flowlog.streams.control.compaction import CompactionWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.progress.inputs import MANY_MESSAGES, scale_for
 from flowlog.streams.progress.polls import Polls
@@ -30,6 +31,7 @@ class Intake:
         self._reader = links.input
         self._guard = links.guard
         self._topics = links.topics
+        self._compaction = CompactionWatch(links.quick_admin, links.topics.topology)
         self._matches = links.matches
         self._tasks = tasks
         self._polls = polls
@@ -64,7 +66,7 @@ class Intake:
                 self._topics.check()  # Offsets go back around a rebalance, or in a new topic.
                 self._matches.refresh()
             if not progress.is_loading:
-                self._topics.check_gap(part, progress.fetched_offset, messages)
+                self._compaction.check(*part, progress.fetched_offset, messages)
             task.add(topic, messages, now_s)
             if progress.is_loading:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)

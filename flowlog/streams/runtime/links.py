@@ -5,7 +5,9 @@ from __future__ import annotations
 import threading
 from dataclasses import dataclass
 
-from flowlog.streams.ports import AppTopics, Clock, ClusterView, GroupInput, Output, TopicMatches
+from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.matches import MatchWatch
+from flowlog.streams.ports import Admin, Clock, GroupInput, Output
 
 from .version_guard import VersionGuard
 
@@ -16,16 +18,16 @@ class Links:
 
     app: the application id, which is also the group's.
     stop: set when the worker is asked to stop.
-    quick_view: like `view`, with a short timeout.
+    quick_admin: like `admin`, with a short timeout.
     """
 
     app: str
     clock: Clock
     stop: threading.Event
-    view: ClusterView
-    quick_view: ClusterView
+    admin: Admin
+    quick_admin: Admin
     guard: VersionGuard
-    matches: TopicMatches
+    matches: MatchWatch
     topics: AppTopics
     output: Output
     input: GroupInput

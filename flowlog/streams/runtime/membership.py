@@ -120,7 +120,7 @@ class Membership:
         output = self._links.output
         if not output.transactional_id:
             return
-        positions = self._links.view.positions(self._links.app)
+        positions = self._links.admin.positions(self._links.app)
         producers = {positions[part].producer for part in parts if part in positions}
         try:
             if not self._tasks.running:

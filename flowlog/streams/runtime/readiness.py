@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from flowlog.client.errors import ClientError
+from flowlog.streams.activity.report import STUCK
 
 from .session import Session
 
 STALLED_AFTER_S: Final = 60.0
-STUCK: Final = "the task thread is stuck"
 
 
 def is_stuck(session: Session) -> bool:
@@ -43,7 +43,7 @@ def _is_spare(session: Session) -> bool:
     if not links.input.is_incremental:
         return False  # the classic protocol delivers empty assignments
     try:
-        positions = links.quick_view.positions(links.app)
+        positions = links.quick_admin.positions(links.app)
     except ClientError:
         return False
     topics = topology.source_topics()  # An earlier version may have read others.

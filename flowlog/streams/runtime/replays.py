@@ -8,26 +8,25 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from flowlog.client.errors import ClientError
-from flowlog.client.offsets import Partition
-from flowlog.streams.dead_letters import Letter, ReplayLog
-from flowlog.streams.ports import BATCH_RECORDS, PartitionReader, Transport, Work
+from flowlog.base.logs import RARELY
+from flowlog.errors import FlowlogError
+from flowlog.streams.control.control_log import LOOK_S
+from flowlog.streams.control.logs import LetterLog
+from flowlog.streams.dead_letters import Letter
+from flowlog.streams.ports import Transport, Work
 from flowlog.streams.runtime.tasks.replayer import place_of
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.topology.names import replay_topic
 
 from .links import Links
 from .step_runner import StepRunner
 
 log: Final = logging.getLogger("flowlog.streams.replays")
 
-LOOK_S: Final = 2.0
-"""How often it looks whether the log exists, or has been replaced."""
 READ_S: Final = 0.1
 WORK_S: Final = 0.2
 
@@ -50,16 +49,12 @@ class Replays:
     def __init__(self, transport: Transport, links: Links, steps: StepRunner) -> None:
         self._links = links
         self._steps = steps
-        self._part = Partition(replay_topic(links.app), 0)
         self._tasks: WeakKeyDictionary[Task, _TaskReplays] = WeakKeyDictionary()
         self._lock = threading.Lock()
-        self._log = ReplayLog()
+        self._log = LetterLog(links.quick_admin, links.app)
         self._drawn_ticket = self._served_ticket = 0
         self._goal: tuple[int, int] | None = None
         """A ticket, and the end offset that serves it."""
-        self._reader: PartitionReader | None = None
-        self._topic_id: str | None = None
-        self._read_offset = 0
         self._is_closed = False
         has_letters = bool(links.topics.topology.dead_letter_topics)
         self._work = transport.start("flowlog-replays", self._follow()) if has_letters else None
@@ -69,14 +64,14 @@ class Replays:
         self._is_closed = True
         if self._work is not None:
             self._work.join()
-        self._close_reader()
+        self._log.close()
 
     # The task thread
 
     @property
     def has_requests(self) -> bool:
         """Whether a letter waits for any task of the app."""
-        return bool(self._log.waiting)
+        return bool(self._log.replays.waiting)
 
     def run(self, tasks: Iterable[Task]) -> None:
         """Replay the letters that wait for these tasks, for a while."""
@@ -85,7 +80,7 @@ class Replays:
             return
         by_part = {(topic, task.partition): task for task in tasks for topic in task.topics}
         with self._lock:
-            served, waiting = self._served_ticket, list(self._log.waiting.items())
+            served, waiting = self._served_ticket, list(self._log.replays.waiting.items())
         end_s = clock.monotonic_s() + WORK_S
         for name, (request, letter) in waiting:
             task = by_part.get(self._place(letter))
@@ -118,62 +113,35 @@ class Replays:
 
         The result changes as long as replays make progress.
         """
-        self._look()
-        while self._read():
-            pass
-        return self._read_offset, self._served_ticket
+        self._advance(self._log.read)
+        return self._log.next_offset, self._served_ticket
 
     def _follow(self) -> Work:
-        clock, next_look_s = self._links.clock, 0.0
         while not self._is_closed:
-            pause_s = LOOK_S
+            before = self._log.next_offset
             try:
-                if clock.monotonic_s() >= next_look_s:
-                    self._look()
-                    next_look_s = clock.monotonic_s() + LOOK_S
-                if self._reader is not None:
-                    pause_s = 0.0 if self._read() else READ_S
-            except ClientError as error:  # The tasks report a cluster that is away.
-                log.debug("cannot read %s: %s", self._part.topic, error)
-            yield pause_s
+                self._advance(self._log.poll)
+            except FlowlogError as error:
+                log.warning("cannot read %s: %s", self._log.part.topic, error, extra=RARELY)
+                yield LOOK_S
+            yield READ_S if self._log.next_offset == before else 0.0
 
-    def _look(self) -> None:
-        topic = self._part.topic
-        found = self._links.quick_view.describe_topics([topic]).get(topic)
-        topic_id = None if found is None else found.topic_id
-        if topic_id == self._topic_id:
-            return
-        self._close_reader()
+    def _advance(self, read: Callable[[], object]) -> None:
+        part, replays = self._log.part, self._log.replays
         with self._lock:
-            self._log, self._served_ticket = ReplayLog(), 0
-        self._goal, self._read_offset = None, 0
-        if found is not None:
-            self._reader = self._links.view.open_reader()
-            self._reader.assign({(topic, 0): 0})
-        self._topic_id = topic_id
-
-    def _read(self) -> bool:
-        """Whether there were entries."""
-        if self._reader is None:
-            return False
-        if self._goal is None and (ticket := self._drawn_ticket) > self._served_ticket:
-            self._goal = ticket, self._links.quick_view.end_offsets([self._part])[self._part]
-        part = self._part.topic, 0
-        polled = self._reader.poll(0.0, limit=BATCH_RECORDS)
-        messages = polled.batches.get(part, [])
-        with self._lock:
-            for message in messages:
-                self._log.take(message.offset(), message.value())
-                self._read_offset = message.offset() + 1
-            self._read_offset = max(self._read_offset, polled.ends.get(part, 0))
-            if self._goal is not None and self._read_offset >= self._goal[1]:
-                self._served_ticket, self._goal = self._goal[0], None
-        return bool(messages)
-
-    def _close_reader(self) -> None:
-        reader, self._reader = self._reader, None
-        if reader is not None:
-            reader.close()
+            try:
+                read()
+            finally:
+                if self._log.replays is not replays:  # The topic was replaced.
+                    self._served_ticket, self._goal = 0, None
+        if (
+            replays.waiting
+            and not self._goal
+            and (ticket := self._drawn_ticket) > self._served_ticket
+        ):
+            self._goal = ticket, self._links.quick_admin.end_offsets([part])[part]
+        if self._goal is not None and self._log.next_offset >= self._goal[1]:
+            self._served_ticket, self._goal = self._goal[0], None
 
 
 def _is_free(task: Task) -> bool:

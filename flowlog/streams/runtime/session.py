@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
-from flowlog.streams.ports import Transport
+from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.matches import MatchWatch
+from flowlog.streams.ports import Clock, GroupTerms, Transport
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.calls.call_rate import share_of
+from flowlog.streams.runtime.connectors.runner import Connectors
+from flowlog.streams.runtime.connectors.snapshots import Snapshots
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
@@ -45,6 +51,7 @@ class SessionOptions:
 
     is_lockstep: it runs a `LockstepLoop`. Its tasks take one record in each turn, and wait for none
         in flight.
+    connectors: None in tests that stand in for the app's sources and sinks.
     """
 
     open_store: OpenStore
@@ -53,23 +60,20 @@ class SessionOptions:
     keeps_standbys: bool = False
     counters: Counters = field(default_factory=Counters)
     is_lockstep: bool = False
+    open_calls: Callable[[Clock], CallPool] = CallPool
+    connectors: Connectors | None = None
 
 
 class Session:
     """Use it as a context manager. After an error it commits nothing more."""
 
     def __init__(
-        self,
-        app: RunnableApp,
-        transport: Transport,
-        options: SessionOptions,
-        stop: threading.Event,
-        *,
-        holds_back: bool = False,
+        self, app: RunnableApp, transport: Transport, options: SessionOptions, stop: threading.Event
     ) -> None:
         """Connect and join the group; if that fails, nothing stays open.
 
-        `holds_back`: a live version does not join, so it gets no tasks.
+        While its tables wait for snapshots, a live version does not join, and runs only connectors.
+        The next session then finds the rows in the tables' topics.
 
         Raises:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
@@ -77,9 +81,14 @@ class Session:
         with ExitStack() as stack:
             self.links = _connect(stack, app, transport, stop)
             self.topology = self.links.topics.topology
+            self._transport, self._connectors = transport, options.connectors
+            self._snapshots: Snapshots | None = None
+            if options.connectors is not None and self.links.guard.role.is_live:
+                self._snapshots = Snapshots(self.links.admin, self.topology)
+                stack.callback(self._snapshots.close)
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
-            self.has_joined = not (holds_back and self.links.guard.role.is_live)
+            self.has_joined = self._snapshots is None or not self._snapshots.are_missing
             if self.has_joined:
                 self.links.input.subscribe(self.membership)
             self._stack = stack.pop_all()
@@ -102,7 +111,19 @@ class Session:
     @property
     def is_over(self) -> bool:
         """Whether the worker has to stop, or to start again with other topics."""
-        return self.links.stop.is_set() or self.links.matches.has_changed
+        may_join = not self.has_joined and not (self._snapshots and self._snapshots.are_missing)
+        return self.links.stop.is_set() or self.links.matches.has_changed or may_join
+
+    def step(self) -> None:
+        """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
+        if self._connectors is not None and self.links.guard.role.is_live:
+            self._connectors.follow(self._transport, self.links.app, self.committer.address)
+        if self.has_joined or self._snapshots is None:
+            self.loop.step()
+        else:
+            self.watchdog.note_poll()
+            self.links.guard.poll()
+            self._snapshots.poll()
 
     def release(self) -> None:
         """Commit, and end all tasks."""
@@ -110,12 +131,12 @@ class Session:
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
         links, topology, clock = self.links, self.topology, transport.clock
-        global_reader = GlobalReader(transport, links.view, self.global_rows)
+        global_reader = GlobalReader(transport, links.admin, self.global_rows)
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
-        runner = self.pool = stack.enter_context(closing(transport.open_calls()))
+        runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
         runner.open(topology, links.stop)
-        restorer = stack.enter_context(closing(Restorer(transport, links.view)))
+        restorer = stack.enter_context(closing(Restorer(transport, links.admin)))
         tasks = self.tasks = TaskSet(
             topology,
             options.open_store,
@@ -165,7 +186,7 @@ class Session:
     def _start_standbys(self, stack: ExitStack, transport: Transport) -> Standbys:
         standbys = Standbys(
             transport,
-            self.links.view,
+            self.links.admin,
             self.topology,
             self.tasks.open_store,
             partition_counts=self.links.topics.counts,
@@ -181,12 +202,14 @@ class Session:
 def _connect(
     stack: ExitStack, app: RunnableApp, transport: Transport, stop: threading.Event
 ) -> Links:
-    view = stack.enter_context(closing(transport.open_view()))
-    quick_view = stack.enter_context(closing(transport.open_view(is_quick=True)))
-    guard = stack.enter_context(closing(VersionGuard(transport, view, app.topology())))
+    admin = transport.open_admin()
+    quick_admin = transport.open_admin(is_quick=True)
+    guard = stack.enter_context(closing(VersionGuard(transport, admin, app.topology())))
     guard.check()
-    matches = stack.enter_context(closing(transport.open_matches(app.topology())))
-    topics = transport.prepare_topics(matches.start(), partitions=app.partitions)
+    matches = stack.enter_context(closing(MatchWatch(transport, admin, app.topology())))
+    topics = AppTopics(
+        admin, matches.start(), partitions=app.partitions, is_live=guard.role.is_live
+    )
     is_transactional = app.processing != "at_least_once"
     output = transport.open_output(
         topics.topology.app, is_transactional=is_transactional, stop=stop
@@ -196,11 +219,13 @@ def _connect(
         app=topics.topology.app,
         clock=transport.clock,
         stop=stop,
-        view=view,
-        quick_view=quick_view,
+        admin=admin,
+        quick_admin=quick_admin,
         guard=guard,
         matches=matches,
         topics=topics,
         output=output,
-        input=stack.enter_context(closing(transport.open_input(topics.topology, stop))),
+        input=stack.enter_context(
+            closing(transport.open_input(GroupTerms.of(topics.topology), stop))
+        ),
     )

@@ -39,7 +39,7 @@ class StepRunner:
         self._clock = links.clock
         self._input = links.input
         self._output = links.output
-        self._outlet = links.guard.wrap_sender(links.output)
+        self._outlet = links.guard.wrap_sender(links.output, links.topics)
         self._calm_s = CALM_S
         self._sends_early_s = -inf
         self._waits: dict[TaskId, tuple[int, float]] = {}

@@ -28,7 +28,7 @@ class Timekeeper:
         self._links = links
         self._tasks = tasks
         self._steps = steps
-        self._idle_writers = IdleWriters(links.quick_view, links.topics.topology)
+        self._idle_writers = IdleWriters(links.quick_admin, links.topics.topology)
         self._next_check_s = 0.0
         self._last_tick_s = -inf
 

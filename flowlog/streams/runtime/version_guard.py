@@ -9,22 +9,43 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.errors import StateError
-from flowlog.streams.ports import ClusterView, CommitRefusedError, Polled, TopicPart, Transport
+from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.rebuild_plan import reads_what_it_writes, wall_clock_steps
+from flowlog.streams.dead_letters import PREFIX
+from flowlog.streams.ports import (
+    BY_KEY,
+    Admin,
+    CommitRefusedError,
+    OutRow,
+    Polled,
+    Refused,
+    Sender,
+    TopicPart,
+    Transport,
+)
 from flowlog.streams.refusals import unfinished_reset
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow, Refused, Sender
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.stored.failures import DESTINATION
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import VersionRole, Versions, role_of
-from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.names import (
+    application_id,
+    failure_topic,
+    name_and_version,
+    reset_topic,
+)
+from flowlog.streams.topology.rekeying import has_state
+from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
@@ -105,15 +126,15 @@ class HeldBack:
 class VersionGuard:
     """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
 
-    def __init__(self, transport: Transport, view: ClusterView, topology: Topology) -> None:
+    def __init__(self, transport: Transport, admin: Admin, topology: Topology) -> None:
         """Nothing connects yet."""
         self.running_parts: Callable[[], Collection[TopicPart]] = tuple
         """The partitions of the worker's running tasks, once it has any."""
         self._transport = transport
         self._clock = transport.clock
-        self._view = view
+        self._admin = admin
         self._app, self._version = name_and_version(topology.app)
-        self._log = transport.open_versions(self._app)
+        self._log = VersionLog(admin, self._app)
         self._own_topics = {topic.name for topic in topology.internal_topics}
         aggregates = topology.aggregate_topics()
         self._commands = {one.commands for one in aggregates}
@@ -136,7 +157,7 @@ class VersionGuard:
         self._live_releases = True
         """False if the live version runs b95a1ce7, which keeps its updates: this one must, too."""
         self._next_follow_s = 0.0
-        self._follower: ClusterView | None = None
+        self._follower: Admin | None = None
 
     # What the version may do
 
@@ -156,10 +177,10 @@ class VersionGuard:
         versions = self._log.refresh()
         if versions.live < self._version != versions.next:
             live = application_id(self._app, versions.live)
-            if not self._view.positions(live):  # it has never run, or was reset
-                if reset_topic(live) in self._view.topic_names():
+            if not self._admin.positions(live):  # it has never run, or was reset
+                if reset_topic(live) in self._admin.partition_counts():
                     raise unfinished_reset(live)
-                self._log.append(versions.settled(live=self._version))
+                self._log.propose(versions.settled(live=self._version))
         self._update_role()
         needs_all = self._commands or not self._role.is_live
         if needs_all and not self._transport.settings.reads_from_start:
@@ -170,7 +191,10 @@ class VersionGuard:
 
     def poll(self) -> None:
         """Poll for version changes without blocking. Raises StateError like `check`."""
-        self._log.poll()
+        try:
+            self._log.poll()
+        except ClientError as error:
+            log.warning("cannot check topic %s: %s", self._log.part.topic, error, extra=RARELY)
         self._update_role()
         if self._role.followed:
             self._follow()
@@ -180,7 +204,6 @@ class VersionGuard:
     def close(self) -> None:
         """Close the connections."""
         self._log.close()
-        self._stop_following()
 
     def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""
@@ -272,7 +295,7 @@ class VersionGuard:
         if self._clock.monotonic_s() < self._next_follow_s:
             return
         self._next_follow_s = self._clock.monotonic_s() + FOLLOW_S
-        self._follower = self._follower or self._transport.open_view(is_quick=True)
+        self._follower = self._follower or self._transport.open_admin(is_quick=True)
         parts, live = set(self._limits), application_id(self._app, self._log.versions.live)
         try:
             found = self._follower.commits(live, parts)
@@ -290,16 +313,11 @@ class VersionGuard:
                     parts.discard(part)
         self._has_limit |= parts
 
-    def _stop_following(self) -> None:
-        if self._follower is not None:
-            self._follower.close()
-            self._follower = None
-
     # Output
 
-    def wrap_sender(self, sender: Sender) -> Sender:
+    def wrap_sender(self, sender: Sender, topics: AppTopics) -> Sender:
         """Wrap a sender to drop the outputs that this version may not write yet."""
-        return _GuardedSender(sender, self._own_topics, self._may_write)
+        return _GuardedSender(sender, topics, self._may_write)
 
     def _may_write(self, topic: str) -> bool:
         """Whether this version may write to an external topic.
@@ -324,7 +342,6 @@ class VersionGuard:
         self._role = role_of(self._app, self._version, self._applied_versions)
         if self._role.is_live and not before.is_live:
             log.info("version %d of %s is live", self._version, self._app)
-            self._stop_following()
         if self._role.is_live and self._log.versions.step == "stopping":
             self._choose_stop_offsets()
         if self._role.drain_request and not before.drain_request:
@@ -339,7 +356,7 @@ class VersionGuard:
         """
         parts = [Partition(*part) for part in self.running_parts() if part[0] in self._sources]
         try:
-            ends = self._view.end_offsets(parts) if parts else {}
+            ends = self._admin.end_offsets(parts) if parts else {}
         except ClientError as error:
             log.warning(
                 "stops reading at once, so records at the switch may be out of order: %s", error
@@ -353,52 +370,43 @@ class VersionGuard:
         self._draining_since_s = self._clock.monotonic_s()
         log.warning("the rebuild of %s was abandoned: this version resumes", self._app)
         try:
-            self._log.append(self._log.versions.then(step="building"))
+            self._log.propose(self._log.versions.then(step="building"))
         except FlowlogError as error:
             log.warning("cannot resume yet: %s", error)
         self._update_role()
 
 
-def wall_clock_steps(topology: Topology) -> list[str]:
-    """The steps with `idle_close` or wall-clock timers, except the crons that can be handed over."""
-    return [
-        node.name
-        for sub_topology, node in topology.stores()
-        if node.uses_wall_clock and not (node.is_clock and _is_alone(sub_topology))
-    ]
-
-
-def _is_alone(cron: SubTopology) -> bool:
-    """Then no state depends on earlier ticks, and the task's stream time is its last tick."""
-    return len(cron.sources) == len(cron.stores) == 1 and not cron.writes
-
-
-def reads_what_it_writes(topic: str) -> StateError:
-    """The error for an app that reads its own output, which rules out a side-by-side rebuild."""
-    return StateError(
-        f"the app reads topic {topic} and writes it too: the new version would get the results of the"
-        " old one there",
-        code="CANNOT_REBUILD",
-        hint="use the stream or table directly instead of its topic",
-    )
-
-
 class _GuardedSender:
-    """A sender that drops rows for external topics until the version is live."""
+    """Until the version is live, it drops rows for external topics, and holds dead letters back."""
 
-    def __init__(
-        self, sender: Sender, own_topics: set[str], may_write: Callable[[str], bool]
-    ) -> None:
+    def __init__(self, sender: Sender, topics: AppTopics, may_write: Callable[[str], bool]) -> None:
         self._sender = sender
-        self._own_topics = own_topics
+        topology = topics.topology
+        self._own_topics = {topic.name for topic in topology.internal_topics}
+        self._failure_topic = failure_topic(topology.app)
+        self._notes_failures = self._failure_topic in topics.ids
+        self._letter_topics = topology.dead_letter_topics
+        self._before_state = {node.name.encode() for node in all_steps(topology) if has_state(node)}
         self._may_write = may_write
 
     def send(
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
     ) -> Sequence[Refused]:
-        if topic in self._own_topics or self._may_write(topic):
+        if topic == self._failure_topic:
+            for error, _ in self._sender.send(topic, rows, 0) if self._notes_failures else ():
+                raise CommitRefusedError(str(error))
+        elif topic in self._own_topics or self._may_write(topic):
             return self._sender.send(topic, rows, partition)
+        elif topic in self._letter_topics:
+            return self._sender.send(self._failure_topic, list(self._held(topic, rows)), 0)
         return ()
+
+    def _held(self, topic: str, rows: Sequence[OutRow]) -> Iterator[OutRow]:
+        """Only a step before state may get its letter later: the live version wrote all results."""
+        for key, value, time_ms, headers, origin in rows:
+            if headers and (step := dict(headers).get(PREFIX + "step")) is not None:
+                destination = topic.encode() if step in self._before_state else b""
+                yield key, value, time_ms, [*headers, (DESTINATION, destination)], origin
 
     def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
         self._sender.send_to(topic, partition, rows)

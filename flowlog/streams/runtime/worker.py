@@ -10,45 +10,34 @@ import dataclasses
 import logging
 import os
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from flowlog.base.logs import configure_logging
-from flowlog.base.own_process import rare_garbage_collection, stop_event, undone_in_children
+from flowlog.base.own_process import rare_garbage_collection, undone_in_children
 from flowlog.base.text_files import data_path
 from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, UNSUPPORTED, ClientError, is_transient
-from flowlog.client.group_offsets import PartitionLag, group_lag
 from flowlog.client.permissions import grant_app_command
-from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
-from flowlog.config.sections import HttpSettings, WorkerSettings, http_settings, worker_settings
+from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
-from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.control.matches import may_pass
 from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
-from flowlog.streams.runtime.connectors.snapshots import missing_snapshots, wait_for_snapshot
 from flowlog.streams.runtime.reporting.reporter import Reporter
-from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.results.counters import TaskCounts
-from flowlog.streams.runtime.serving.http_server import HttpServer
-from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.serving.http_server import HttpServer, OpenPages
+from flowlog.streams.runtime.serving.served_worker import ServedWorker
 from flowlog.streams.runtime.tasks.task_set import (
     DamagedStoreError,
     OpenStore,
-    TaskSet,
     rocks_opener,
 )
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
-from flowlog.streams.state.store import Store
-from flowlog.streams.topology.connectors import DeclaredSource
-from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.choice import Choice, choose_transport
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
@@ -56,12 +45,8 @@ from flowlog.streams.transports.kafka.login_watch import LoginWatch
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
-from .readiness import is_stuck, unready_reason
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
-
-if TYPE_CHECKING:
-    from flowlog.streams.connection.connection import Connection
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -70,7 +55,7 @@ START_WAIT_S: Final = 60.0
 RESTART_PAUSE_S: Final = 1.0
 
 
-class Worker:
+class Worker(ServedWorker):
     """Runs an app against a cluster; see the module."""
 
     def __init__(
@@ -87,6 +72,7 @@ class Worker:
         state_memory: str | None = None,
         access: HttpSettings | None = None,
         transport: str | None = None,
+        open_pages: OpenPages | None = None,
     ) -> None:
         """Nothing connects yet.
 
@@ -103,6 +89,7 @@ class Worker:
                 512MB if None.
             access: the token and TLS of the workers' HTTP ports; as configured if None.
             transport: "auto", "direct" or "librdkafka"; `FLOWLOG_TRANSPORT` or "auto" if None.
+            open_pages: makes what else its HTTP port serves, such as the console.
 
         Raises:
             ConfigError: `state_memory` is not a valid size, a source needs an HTTP port, or the
@@ -130,12 +117,14 @@ class Worker:
         )
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
         open_store = open_store or rocks_opener(state_dir, self._name, memory)
-        self._options = SessionOptions(open_store, memory, commit_interval_ms, standbys)
-        self._http_address = http
+        self.connectors = Connectors(app.topology().connectors)
+        self._options = SessionOptions(
+            open_store, memory, commit_interval_ms, standbys, connectors=self.connectors
+        )
+        self._http_address, self._open_pages = http, open_pages
         self._server: HttpServer | None = None
         self._tables: RoutedTables | None = None
         self._reporter = Reporter()
-        self.connectors = Connectors(settings, app.topology().connectors)
         if http is None and self.connectors.endpoints:
             raise ConfigError(
                 f"{self._name} takes requests at {self.connectors.endpoints[0].path}, but this"
@@ -143,11 +132,6 @@ class Worker:
                 hint='give it one: --http HOST:PORT, or app.run(http="127.0.0.1:6066")',
             )
         self._has_started = False
-        self._session: Session
-        """The current one, or between two the last."""
-        self.owners: Owners
-        self.own_address = ""
-        """HOST:PORT or https://HOST:PORT of this worker's HTTP server; "" without one."""
 
     def run(self, stop: threading.Event, *, owns_process: bool = True) -> None:
         """Work until `stop` is set, then commit and leave the group.
@@ -225,52 +209,32 @@ class Worker:
 
     def _run_session(self, stop: threading.Event) -> None:
         """Join the group and work, until `stop` is set or the worker has to start again."""
-        awaited = missing_snapshots(self._transport.cluster, self._app.topology())
-        session = Session(self._app, self._transport, self._options, stop, holds_back=bool(awaited))
+        session = Session(self._app, self._transport, self._options, stop)
         try:
             with session:
-                self._work(session, awaited)
+                self._work(session)
         finally:
             if session.has_joined or stop.is_set():
                 log.info("%s: worker stopped", self._name)
 
-    def _work(self, session: Session, awaited: Sequence[DeclaredSource]) -> None:
+    def _work(self, session: Session) -> None:
         try:
             self._serve_queries(session)
             self._has_started = True
-            if not session.has_joined:
-                self._wait_for_snapshots(session, awaited)
-                return
-            bootstrap = self._transport.settings.bootstrap
-            log.info("%s: worker started on %s with %s", self._name, bootstrap, self._choice)
+            if session.has_joined:
+                bootstrap = self._transport.settings.bootstrap
+                log.info("%s: worker started on %s with %s", self._name, bootstrap, self._choice)
             while not session.is_over:
-                self._follow_connectors(session)
-                session.loop.step()
+                session.step()
             session.release()
         finally:
             # Across these restarts, the address stays.
             if session.has_joined and not session.links.matches.has_changed:
                 self._stop_queries()
 
-    def _follow_connectors(self, session: Session) -> None:
-        is_live = session.links.guard.role.is_live
-        self.connectors.follow(app=self._name, address=self.own_address, is_live=is_live)
-
-    def _wait_for_snapshots(self, session: Session, sources: Sequence[DeclaredSource]) -> None:
-        """Run only the connectors. The next session then finds the rows in the tables' topics."""
-
-        def goes_on() -> bool:
-            session.watchdog.note_poll()
-            session.links.guard.poll()
-            self._follow_connectors(session)
-            return not session.is_over
-
-        for source in sources:
-            wait_for_snapshot(self._transport.cluster, source, goes_on)
-
     def _serve_queries(self, session: Session) -> None:
         self._quick_cluster = self._transport.cluster.quick()
-        self.owners = Owners(self._quick_cluster, self._name, session.topology)
+        self.owners = Owners(session.links.quick_admin, self._name, session.topology)
         session.committer.on_commit = self.owners.renew_lease
         self._session = session
         if self._http_address is not None:
@@ -279,7 +243,7 @@ class Worker:
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
             server = self._server = HttpServer(
-                self, tables, self._http_address, self._transport.settings
+                self, tables, self._http_address, self._transport.settings, self._open_pages
             )
             self.own_address = server.start()
             log.info("%s: serving queries at %s", self._name, server.url)
@@ -298,88 +262,6 @@ class Worker:
         if self._server is not None:
             self._server.close_socket()
 
-    # TaskHost, for queries from other threads
-
-    @property
-    def topology(self) -> Topology:
-        return self._session.topology
-
-    @property
-    def global_rows(self) -> GlobalRows:
-        return self._session.global_rows
-
-    @property
-    def state(self) -> TaskSet:
-        """The tasks."""
-        return self._session.tasks
-
-    def running(self) -> Mapping[TaskId, Task]:
-        return self._session.tasks.running
-
-    def counts(self) -> Mapping[TaskId, TaskCounts]:
-        """What its tasks have committed since it started; a snapshot that never changes."""
-        return self._options.counters.snapshot()
-
-    def report(self) -> WorkerReport:
-        """What it is doing. Time is sampled only in a worker with an HTTP port."""
-        return self._reporter.report(self._session, self.connectors.statuses())
-
-    def lags(self) -> tuple[PartitionLag, ...]:
-        """The whole app's lag. Blocks while it asks the cluster; raises ClientError."""
-        return group_lag(self._quick_cluster, self._name, now_ms=self.now_ms(), read_timeout_s=1.0)
-
-    def member_id(self) -> str:
-        """This worker's id in the app's group."""
-        return self._session.links.input.member_id()
-
-    def standby_count(self) -> int:
-        """The number of standbys that this worker keeps."""
-        standbys = self._session.standbys
-        return 0 if standbys is None else len(standbys.offsets())
-
-    def standby_lag(self) -> int | None:
-        """The standbys' total lag in changelog records, markers included; None if it is unknown."""
-        standbys = self._session.standbys
-        return 0 if standbys is None else standbys.lag()
-
-    def partition_count(self, sub_topology: SubTopology) -> int:
-        return sub_topology.task_count(self._session.links.topics.counts)
-
-    def known_owner_of(self, task_id: TaskId) -> str | None:
-        return self.owners.get(task_id)
-
-    def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
-        """A local standby of another worker's table; see `Standbys.standby_of`."""
-        standbys = self._session.standbys
-        return None if standbys is None else standbys.standby_of(table, partition)
-
-    def topic_id(self, topic: str) -> str:
-        """The id of a topic that the app reads; "" where the cluster has none."""
-        return self._session.links.topics.ids.get(topic, "")
-
-    def now_ms(self) -> int:
-        return self._transport.clock.now_ms()
-
-    def is_stuck(self) -> bool:
-        """Whether the task loop has stalled because a function does not return."""
-        return is_stuck(self._session)
-
-    def query_refusal_reason(self) -> str | None:
-        """Why external queries are refused; None if they are served."""
-        return self._session.links.guard.query_refusal_reason()
-
-    def unready_reason(self) -> str | None:
-        """Why the worker is not ready; None if it is."""
-        if self._logins.refusal:
-            return "the brokers refuse its login"
-        return unready_reason(self._session)
-
-    def connect(self) -> Connection:
-        """A new connection to the worker's cluster."""
-        from flowlog.streams.connection.kafka import KafkaConnection
-
-        return KafkaConnection(self._app, self._transport.settings)
-
     def is_ready(self) -> bool:
         """Like `unready_reason`; it may also be called before the worker has started."""
         return self._has_started and self.unready_reason() is None
@@ -388,40 +270,3 @@ class Worker:
 def open_transport(settings: ClientSettings, choice: Choice) -> KafkaTransport:
     """Nothing connects yet."""
     return (DirectTransport if choice.is_direct else KafkaTransport)(settings)
-
-
-def configure(
-    bootstrap: str | None,
-    properties: Mapping[str, Any] | None,
-    profile: str | None,
-    given: WorkerSettings,
-) -> tuple[ClientSettings, WorkerSettings]:
-    """The arguments of `App.run`, completed from the environment and from `flowlog.toml`."""
-    file = load_config(profile=profile)
-    return resolve_settings(bootstrap, properties, file=file), worker_settings(file, given)
-
-
-def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) -> Worker:
-    """A worker with resolved settings."""
-    return Worker(
-        app,
-        bootstrap=settings.bootstrap,
-        client_config=settings.properties,
-        state_dir=None if own.state_dir is None else Path(own.state_dir),
-        http=own.http,
-        standbys=own.standbys,
-        state_memory=own.state_memory,
-        access=settings.http,
-        transport=own.transport,
-    )
-
-
-def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:
-    """See `App.run`. Logging and signals are set up only if the worker is the whole program."""
-    if stop is not None or threading.current_thread() is not threading.main_thread():
-        worker.run(stop or threading.Event(), owns_process=False)
-        return
-    if not logging.getLogger().handlers:
-        configure_logging(logging.INFO, form="%(asctime)s %(levelname)s %(message)s")
-    with stop_event() as stop:
-        worker.run(stop)

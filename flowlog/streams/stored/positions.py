@@ -8,23 +8,18 @@ format is JSON, because tools display it.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
 from msgspec import structs
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.committed import committed_entries
-from flowlog.client.offsets import Partition
-from flowlog.client.topics import ids_differ, topic_ids
 from flowlog.streams.formats import FORMAT, UNNUMBERED, check_format
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 from .first_format import decode_first_commit
 
-log: Final = logging.getLogger(__name__)
+log: Final = logging.getLogger("flowlog.streams.start")
 
 END_UNKNOWN: Final = -1
 NOTHING_READ: Final = "flowlog: nothing read yet"
@@ -70,7 +65,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
     is_idle: it has had no input for a while, so downstream tasks do not wait for it.
-    format: the one that it was read in. No task may start from format 1; see `runtime/upgrading`.
+    format: the one that it was read in. No task may start from format 1; see `control/upgrade`.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
@@ -191,65 +186,3 @@ def last_definition(
                 lost[name] = str(named)
                 stores.pop(name, None)
     return Definition(stores, topics), lost
-
-
-@dataclass(frozen=True, slots=True)
-class Commits:
-    """What a group has committed.
-
-    positions: of the app's tasks, by topic and partition.
-    fresh: partitions with `NOTHING_READ`.
-    foreign: the other offsets: another program has set them.
-    """
-
-    positions: dict[tuple[str, int], TaskPosition] = field(default_factory=dict)
-    fresh: set[Partition] = field(default_factory=set)
-    foreign: dict[Partition, int] = field(default_factory=dict)
-
-
-def read_commits(cluster: Cluster, group: str) -> Commits:
-    """Fetch a group's commits from the cluster.
-
-    Raises:
-        ClientError: the cluster does not respond.
-    """
-    commits = Commits()
-    for entry in committed_entries(cluster, group):
-        part = Partition(entry.topic, entry.partition)
-        position = decode_position(entry.metadata, entry.offset)
-        if position is not None:
-            commits.positions[entry.topic, entry.partition] = position
-        elif entry.metadata == NOTHING_READ:
-            commits.fresh.add(part)
-        else:
-            commits.foreign[part] = entry.offset
-    return commits
-
-
-def committed_positions(cluster: Cluster, group: str) -> dict[tuple[str, int], TaskPosition]:
-    """Positions by topic and partition.
-
-    Raises:
-        ClientError: the cluster does not respond.
-    """
-    return read_commits(cluster, group).positions
-
-
-def unread_partitions(
-    cluster: Cluster, group: str, partitions: Collection[Partition]
-) -> set[Partition]:
-    """The partitions with no records in the app's tables: topic recreated, or app reset.
-
-    Brokers drop a deleted topic's offsets, so these may have none. The result is empty for a group
-    that does not belong to an app.
-    """
-    commits = read_commits(cluster, group)
-    if not commits.positions:
-        return commits.fresh
-    ids = topic_ids(cluster, {topic for topic, _ in commits.positions})
-    read = {
-        Partition(*part)
-        for part, position in commits.positions.items()
-        if not ids_differ(position.topic_id, ids[part[0]])
-    }
-    return set(partitions) - read - commits.foreign.keys()

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.on_error import Dlq, OnError
+from flowlog.streams.on_error import SKIP, Dlq, OnError
 from flowlog.streams.progress.horizon import TimeRules
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
@@ -139,6 +139,7 @@ def compile_topology(
             topic: node.name for node, topics in _combining_steps(nodes) for topic in topics
         },
         dead_letter_topics=frozenset(dead_letters),
+        may_skip=SKIP in (on_error, *(node.on_error for node in nodes)),
         time_rules=time_rules or TimeRules(),
         resources=tuple(resources),
         connectors=tuple(connectors),
@@ -523,3 +524,8 @@ def _external(
         if topic.name not in seen and not isinstance(topic, TopicPattern):
             seen.add(topic.name)
             yield topic
+
+
+def all_steps(topology: Topology) -> list[Node]:
+    """All steps of a compiled app."""
+    return in_order([source.node for one in topology.sub_topologies for source in one.sources])

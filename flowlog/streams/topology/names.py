@@ -13,6 +13,7 @@ CRON_SUFFIX: Final = "-cron"
 RESET_SUFFIX: Final = ".flowlog-reset"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
+FAILURES_SUFFIX: Final = "-flowlog-failures-changelog"
 _LEGAL: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _VERSIONED: Final = re.compile(r"(?P<name>.+)\.v(?P<version>[1-9][0-9]*)")
 
@@ -60,6 +61,11 @@ def cron_topic(app: str, clock: str) -> str:
 def definition_topic(app: str) -> str:
     """The log of the definitions that the app has run with."""
     return app + DEFINITION_SUFFIX
+
+
+def failure_topic(app: str) -> str:
+    """Where a version notes the failures that leave no dead letter; see `stored.failures`."""
+    return app + FAILURES_SUFFIX
 
 
 def reset_topic(app: str) -> str:

@@ -200,6 +200,8 @@ class Topology:
     combined_topics: input topics that a step orders against another by time, with its name.
     sorted_before: repartition topics that an earlier version read in timestamp order. They stay
         sorted, because their records are signed and some beyond the committed offset are processed.
+    may_skip: the app or one of its steps has on_error="skip".
+    pattern_partitions: in a test, the partition count that each pattern stands for.
     matches: the partitions that it reads through patterns; none until `with_matches`.
     """
 
@@ -212,6 +214,8 @@ class Topology:
     combined_topics: Mapping[str, str] = field(default_factory=dict)
     sorted_before: frozenset[str] = frozenset()
     dead_letter_topics: frozenset[str] = frozenset()
+    may_skip: bool = False
+    pattern_partitions: int | None = None
     matches: Matches = ()
     time_rules: TimeRules = field(default_factory=TimeRules)
     resources: tuple[DeclaredResource, ...] = ()
@@ -433,7 +437,10 @@ def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> d
         TopologyError: a source topic that is not in `known`, or topics that one task reads
             together and that are not partitioned alike.
     """
-    counts = {one.name: one.partitions or PATTERN_PARTITIONS for one in topology.patterns}
+    counts = {
+        one.name: topology.pattern_partitions or one.partitions or PATTERN_PARTITIONS
+        for one in topology.patterns
+    }
     counts.update(known)
     for topic in topology.internal_topics:
         for name in topic.like:

@@ -22,9 +22,10 @@ class WorkThread:
     def wait_for(self, event: threading.Event, timeout_s: float | None = None) -> bool:
         return event.wait(timeout_s)
 
-    def join(self) -> None:
+    def join(self, timeout_s: float | None = None) -> bool:
         self.wake()
-        self._thread.join()
+        self._thread.join(timeout_s)
+        return not self._thread.is_alive()
 
     def _run(self, work: Work) -> None:
         for pause_s in work:

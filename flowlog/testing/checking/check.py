@@ -10,7 +10,7 @@ from functools import cache, cached_property
 from typing import Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.api.app import App
+from flowlog.running.app import App
 from flowlog.streams.topology.resources import Fakes
 
 from .inputs import GivenInputs, steps_of

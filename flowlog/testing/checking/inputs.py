@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 from flowlog.errors import ConfigError
 from flowlog.streams.api.table import GlobalTable, Table
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Headers, Rec, Tombstone, rec, timestamp_ms_of
-from flowlog.streams.runtime.results.outputs import OutRow
 from flowlog.streams.testing import _topic_of
 from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of

@@ -12,10 +12,10 @@ from itertools import count
 from typing import Final, Literal
 
 from flowlog.errors import ConfigError
+from flowlog.streams.ports import BY_KEY
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.runtime.results.outputs import BY_KEY
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.memory.cluster import START_MS, VirtualClock

@@ -21,10 +21,11 @@ from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.errors import ConfigError
-from flowlog.streams.api.app import App
+from flowlog.running.app import App
 from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.control.creating import create
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .faults import Rig, Target, plan
 from .traps import TrappedSink, TrappedSource
@@ -186,7 +187,7 @@ class _Run:
         print(f"checking a connector with seed={self._seed}")
         with ExitStack() as stack:
             rig = Rig(stack, app, target=target, on_http=on_http, timeout_s=self._timeout_s)
-            create(Cluster(ClientSettings(rig.broker.bootstrap)), _TOPIC, PARTITIONS, {})
+            create(admin_of(Cluster(ClientSettings(rig.broker.bootstrap))), _TOPIC, PARTITIONS, {})
             try:
                 rig.start_worker()
                 yield rig, stack

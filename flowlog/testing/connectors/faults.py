@@ -11,8 +11,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Literal, Protocol
 
+from flowlog.running.app import App
 from flowlog.running.shipping import pack_app
-from flowlog.streams.api.app import App
 from flowlog.testing.broker_process import BrokerProcess
 
 from .traps import FROZEN, MOMENTS, WROTE, Moment

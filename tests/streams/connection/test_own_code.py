@@ -23,6 +23,7 @@ from flowlog.client.topics import delete_records
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connection.writer import Writer
 from flowlog.streams.errors import ProcessingError
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.broker_process import BrokerProcess
 
 WAIT = "30s"
@@ -199,11 +200,11 @@ def test_caught_up_follows_a_loop_and_waits_for_a_transaction(app, running, flow
 
 
 def test_caught_up_refuses_a_version_that_is_not_live(app, flowlog_broker):
-    from flowlog.streams.control.version_log import VersionLog
+    from flowlog.streams.control.logs import VersionLog
 
     app.topic(f"{app.name}-in", value=int).count(name="counts")
     with app.connect(flowlog_broker.bootstrap) as client:
-        with closing(VersionLog(app._connection().cluster, app.name)) as log:
+        with closing(VersionLog(admin_of(app._connection().cluster), app.name)) as log:
             log.append(log.refresh().then(live=2))
         with pytest.raises(FlowlogError, match="has taken over from version 1"):
             client.caught_up()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,57 +9,48 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError
 from flowlog.client.topics import TopicIdentity
-from flowlog.streams.control import matches
 from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.control.matches import MatchWatch, with_current_matches
 from flowlog.streams.control.start_checks import doubts
 from flowlog.streams.ports import CommitRefusedError
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import Match
+from flowlog.streams.transports.memory.admin import MemoryAdmin
+from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.streams.transports.memory.transport import MemoryTransport
 
 
-class FakeCluster:
-    """Topics, and the log of matches."""
+class FakeCluster(MemoryAdmin):
+    """The test sets `topics`, beside which the log of matches exists."""
 
     def __init__(self) -> None:
+        super().__init__(MemoryCluster())
         self.topics = {"c-us": TopicIdentity("us", 1)}
-        self.log: list[Any] = []
         self.error: ClientError | None = None
-        self.watches: list[MatchWatch] = []
 
-    def topic_names(self) -> list[str]:
+    @property
+    def log(self) -> list[Any]:
+        return self._cluster.read("app.matches") if self._cluster.topics else []
+
+    def partition_counts(self) -> dict[str, int]:
         if self.error is not None:
             raise self.error
-        return [*self.topics, *(["app.matches"] if self.log else [])]
+        return super().partition_counts() | {n: t.partition_count for n, t in self.topics.items()}
 
-    def describe(self, names: set[str]) -> dict[str, TopicIdentity]:
-        return {name: self.topics[name] for name in names if name in self.topics}
+    def describe_topics(self, names: set[str]) -> dict[str, TopicIdentity]:
+        return super().describe_topics(names) | {n: t for n, t in self.topics.items() if n in names}
 
-    def append(self, topic: str, value: bytes) -> None:
-        self.log.append(SimpleNamespace(value=value, offset=len(self.log)))
-
-    def watch(self: Any, pattern: str = "c-.*") -> MatchWatch:
+    def watch(self, pattern: str = "c-.*") -> MatchWatch:
         app = fl.App("app")
         app.topics_matching(pattern, value=int).to("out")
-        self.watches.append(watch := MatchWatch(self, app.topology()))
+        watch = MatchWatch(MemoryTransport(self._cluster), self, app.topology())
         watch.start()
         return watch
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
-    for name, value in {
-        "describe_topics": FakeCluster.describe,
-        "append_to_log": FakeCluster.append,
-        "read_log": lambda fake, _, offset: fake.log[offset:],
-        "end_offsets": lambda fake, parts: dict.fromkeys(parts, len(fake.log)),
-        "RECHECK_AFTER_S": 0,
-        "WATCH_S": 3_600,
-    }.items():
-        monkeypatch.setattr(matches, name, value)
-    yield (fake := FakeCluster())
-    for watch in fake.watches:
-        watch.close()
+def cluster() -> FakeCluster:
+    return FakeCluster()
 
 
 def test_a_later_worker_gives_partitions_the_same_places(cluster: FakeCluster) -> None:
@@ -102,7 +91,7 @@ def test_workers_with_different_patterns_do_not_undo_each_other(cluster: FakeClu
 
 def test_a_deleted_log_is_written_again(cluster: FakeCluster) -> None:
     watch = cluster.watch()
-    cluster.log.clear()
+    cluster.delete_topic("app.matches")
     assert (watch.refresh(), len(cluster.log)) == (False, 1)
 
 

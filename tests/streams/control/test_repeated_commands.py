@@ -1,8 +1,6 @@
 """A reset must not send commands again without being told to."""
 
 from dataclasses import dataclass
-from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
@@ -10,10 +8,7 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.streams.control import letters, reset
-from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.errors import StateError
-from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.transports.memory.admin import MemoryView
 from tests.streams.test_aggregate_resets import reset as reset_in_test
 
 
@@ -81,7 +76,7 @@ REPEATED = ["event timer", "wall timer", "table", "topic", "async topic", "topic
 @pytest.mark.parametrize(
     "cause", [*REPEATED, "event", "async event", "repartitioned event", "joined event", "cron"]
 )
-def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, monkeypatch):
+def test_only_commands_that_would_be_sent_again_stop_a_reset(cause):
     app, sums = sums_app(cause)
     with app.test() as t:
         t.execute(sums, "a", Add(1))
@@ -93,15 +88,10 @@ def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, mo
         t.execute(sums, "c", Add(1))
         t.restart()
         assert t.state(sums, "b") == 10
-        positions = MemoryView(t._worker.cluster, None).positions("app")
-    monkeypatch.setattr(reset, "members_of", lambda *_: ())
+    facts = reset.survey_reset(t._worker.admin, "app")
 
     def plan(own_topics):
-        inventory, start = Inventory("app", positions, {}, (), ()), Position(Anchor.START)
-        options = {"topology": None, "state_dir": tmp_path, "own_topics": own_topics}
-        return reset.plan_reset(
-            SimpleNamespace(refuse_hidden=list), inventory, start, **options
-        ).app
+        return reset.plan_reset(facts, own_topics).app
 
     assert plan("reread") == "app"
     for own_topics in None, "skip":
@@ -112,16 +102,15 @@ def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, mo
             assert plan(own_topics) == "app"
 
 
-def test_a_reset_to_a_later_position_reads_all_events(tmp_path, monkeypatch):
-    topology = sums_app("event")[0].topology()
-    counts = dict.fromkeys([*topology.source_topics(), "numbers"], 1)
-    inventory = Inventory("app", {("numbers", 0): TaskPosition()}, counts, (), ())
-    monkeypatch.setattr(reset, "members_of", lambda *_: ())
-    monkeypatch.setattr(reset, "partitions_of", lambda _, topic: [Partition(topic, 0)])
-    monkeypatch.setattr(reset, "resolve", lambda _, begin, parts: dict.fromkeys(parts, 7))
-    cluster, end = SimpleNamespace(refuse_hidden=list), Position(Anchor.END)
+def test_a_reset_to_a_later_position_reads_all_events():
+    app, sums = sums_app("topic")
+    with app.test() as t:
+        t.execute(sums, "c", Add(1))
+        for number in range(7):
+            t.send("numbers", number, key="c")
+    facts = reset.survey_reset(t._worker.admin, "app", app.topology(), Position(Anchor.END))
 
-    plan = reset.plan_reset(cluster, inventory, end, topology=topology, state_dir=tmp_path)
+    plan = reset.plan_reset(facts)
 
     assert plan.offsets == {Partition("numbers", 0): 7}
 
@@ -137,12 +126,9 @@ def test_a_reset_keeps_the_letters_of_steps_that_it_does_not_run_again():
     with app.test() as t:
         t.execute(sums, "c", Add(1))
         found = t.dead_letters()
-    store = Mock(read=lambda: found)
-
-    letters.AppLetters.drop_reread(store, reset.ResetPlan("app", (), (), {}, (), ()))
 
     assert sorted(letter.step for letter in found) == ["mail", "rate"]
-    assert [letter.step for letter in store.ask.call_args.args[0]] == ["rate"]
+    assert [letter.step for letter in letters.read_again(found, {})] == ["rate"]
 
 
 def test_only_letters_that_may_lead_to_commands_stop_a_reset():
@@ -174,6 +160,6 @@ def test_only_letters_that_may_lead_to_commands_stop_a_reset():
         of_old_events = [one for one in t.dead_letters() if one not in found]
 
     with pytest.raises(StateError, match=r"^before, manager failed on events"):
-        letters.AppLetters.refuse_unsent_commands(Mock(read=lambda: found))
+        letters.refuse_unsent_commands("app", found, "reset")
     assert "manager" in {letter.step for letter in of_old_events}
-    letters.AppLetters.refuse_unsent_commands(Mock(read=lambda: of_old_events))
+    letters.refuse_unsent_commands("app", of_old_events, "reset")

@@ -13,7 +13,7 @@ from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.control.offset_checks import counted_again
-from flowlog.streams.control.rebuild import check_same_timing
+from flowlog.streams.control.rebuild_plan import check_same_timing
 from flowlog.streams.control.start_checks import doubts, problems, resumed_topics
 from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.topology.definition import define

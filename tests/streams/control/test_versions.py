@@ -14,15 +14,9 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
-from flowlog.streams.control.rebuild import (
-    Progress,
-    ProgressPair,
-    Rebuild,
-    RebuildPlan,
-    next_step,
-    refuse,
-    timed_topics,
-)
+from flowlog.streams.control.handover import ProgressPair, VersionProgress, next_step, timed_topics
+from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.rebuild_plan import RebuildPlan, refuse
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Polled
 from flowlog.streams.runtime.version_guard import HeldBack, VersionGuard
@@ -128,9 +122,9 @@ def test_messages_come_out_once_in_order_and_never_beyond_the_limit(
 
 def version(
     orders: int, own: Partition, read: int, *, end: int = 100, done: int = 0, time_ms: int = 5
-) -> Progress:
+) -> VersionProgress:
     """Up to where a version has read the orders and its own topic, which ends at 50."""
-    return Progress(
+    return VersionProgress(
         offsets={ORDERS: orders, own: read},
         finished={ORDERS: done, own: done},
         times={ORDERS: 9, own: time_ms},
@@ -187,7 +181,7 @@ def test_the_new_version_waits_until_both_have_closed_the_same_windows() -> None
 @pytest.mark.parametrize("step", ["building", "stopping", "handover"])
 def test_nothing_happens_while_the_live_version_shares_its_partitions_out(step: Any) -> None:
     versions = Versions(number=7, next=2, step=step, followed=("orders",))
-    now = ProgressPair(Progress(), version(110, OWN_2, 50, done=7))
+    now = ProgressPair(VersionProgress(), version(110, OWN_2, 50, done=7))
     assert next_step(versions, BEFORE, now, {}) is None
 
 
@@ -269,8 +263,8 @@ def test_a_plan_is_refused_if_another_version_became_live_meanwhile(version: int
     versions = Versions(number=5, live=2)
     log = rebuild._log = Mock(versions=versions, refresh=lambda: versions)
     with patch.object(rebuild, "_delete") as delete, pytest.raises(StateError) as refusal:
-        rebuild.begin(RebuildPlan("shop", 1, version, ("orders",), (), (), ()))
-    assert (refusal.value.code, delete.called, log.append.called) == (
+        rebuild._begin(RebuildPlan("shop", 1, version, ("orders",), (), (), (), ()))
+    assert (refusal.value.code, delete.called, log.propose.called) == (
         "REBUILD_OVERTAKEN",
         False,
         False,

@@ -2,6 +2,10 @@
 
 from math import inf
 
+from msgspec.structs import replace
+
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.ports import CommitRefusedError, Committed
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import read_mark
@@ -10,9 +14,8 @@ from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.readiness import unready_reason
 from flowlog.streams.stored.positions import decode_position, encode_position
-from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.topology import TaskId
-from flowlog.streams.transports.memory.admin import create_topics
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.log import Transaction
 
@@ -27,8 +30,9 @@ class SteppedWorker:
         patch.setattr(polls, "TIMING", Timing(gap_s=inf))
         self.cluster = MemoryCluster(is_incremental=is_incremental)
         self.topology = app.topology()
-        create_topics(self.cluster, self.topology, 2)
-        self.versions = versions or Versions()
+        prepare_topics(MemoryAdmin(self.cluster), self.topology, partitions=2)
+        if versions is not None:
+            VersionLog(MemoryAdmin(self.cluster), "app").append(replace(versions, number=1))
         self.group = self.cluster.group(self.topology.app)
         self.group._assign = self._set_target
         self._parts = set()
@@ -59,11 +63,11 @@ class SteppedWorker:
 
     @property
     def versions(self):
-        return self.cluster.versions["app"]
+        return self.session.links.guard._log.versions
 
     @versions.setter
     def versions(self, versions):
-        self.cluster.versions["app"] = versions
+        self.session.links.guard._log.versions = versions
 
     def assign(self, *parts):
         """A rebalance that adds these partitions. Their restores end with the next step."""

@@ -14,13 +14,14 @@ from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
 from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.control.start_checks import doubts, problems
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.ports import CommitRefusedError
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.timing import Timing
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.transports.memory.admin import MemoryView, create_topics
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed
@@ -48,7 +49,7 @@ class World:
         for worker in self.workers:
             worker.stop()
         self.app = app
-        create_topics(self.cluster, app.topology(), PARTITIONS)
+        prepare_topics(MemoryAdmin(self.cluster), app.topology(), partitions=PARTITIONS)
         self.workers = [self._worker(Disk()) for _ in range(count)]
 
     def write(self, topic, key, value):
@@ -97,7 +98,7 @@ class World:
         return [one.value() for one in self.cluster.read(topic)]
 
     def positions(self):
-        return MemoryView(self.cluster, None).positions(self.app.name)
+        return MemoryAdmin(self.cluster, None).positions(self.app.name)
 
     def _has_unread(self):
         return any(

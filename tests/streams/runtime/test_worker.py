@@ -19,12 +19,13 @@ from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.transport import MemoryTransport
 from tests.streams.runtime.small_apps import counting
 from tests.streams.runtime.stepped_worker import ROW
 
-OPENERS = ("open_view", "open_versions", "open_matches", "open_output", "open_input")
+OPENERS = ("open_output", "open_input")
 
 
 class Run:
@@ -94,12 +95,14 @@ def test_only_an_orderly_stop_commits_but_any_closes_everything(monkeypatch, fai
         seen.local.get("k")
 
 
-@pytest.mark.parametrize("failing", ["prepare_topics", "open_output", "open_input", "subscribe"])
+@pytest.mark.parametrize("failing", ["create_topic", "open_output", "open_input", "subscribe"])
 def test_a_worker_that_fails_at_its_start_leaves_nothing_open(monkeypatch, failing):
     run = Run(monkeypatch, counting(), standbys=True)
     fail = Mock(side_effect=ClientError("no", code="NOT_ALLOWED"))
     if failing == "subscribe":
         monkeypatch.setattr("flowlog.streams.transports.memory.readers.MemoryInput.subscribe", fail)
+    elif failing == "create_topic":
+        monkeypatch.setattr(MemoryAdmin, failing, fail)
     else:
         monkeypatch.setattr(run.transport, failing, fail)
     with pytest.raises(ClientError):
@@ -146,7 +149,7 @@ def test_a_worker_with_a_wrong_address_fails_at_once(monkeypatch):
 def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
     mocks = Mock()
     for name in "Worker", "configure_logging":
-        monkeypatch.setattr(module, name, getattr(mocks, name))
+        monkeypatch.setattr(f"flowlog.running.workers.{name}", getattr(mocks, name))
     mocks.Worker.return_value.run.side_effect = lambda _: signal.raise_signal(signal.SIGTERM)
     before = signal.getsignal(signal.SIGTERM)
     monkeypatch.setenv("FLOWLOG_BOOTSTRAP", variable)
@@ -161,6 +164,7 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
         state_memory=None,
         access=HttpSettings(),
         transport=None,
+        open_pages=ANY,
     )
     [stop] = mocks.Worker().run.call_args.args
     assert (stop.is_set(), mocks.configure_logging.called) == (True, False)

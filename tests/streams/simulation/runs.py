@@ -7,7 +7,7 @@ from functools import partial
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.accepted_apps import Warnings, accepted_app
 from tests.streams.random_apps import Promises, RandomApp
-from tests.streams.simulation.rebuilds import RebuildLeader
+from tests.streams.simulation import commands
 
 
 @dataclass
@@ -71,11 +71,12 @@ def rebuild(simulation, app):
     backlog(simulation, app, done_count)
     simulation.settle()
     new = RandomApp(app.seed, promises=app.promises, version=2).app
-    RebuildLeader(simulation, app.app, new)
-    simulation.start_workers(pick.randint(1, 2))
+    command = simulation.command(commands.rebuild(simulation, new, workers=pick.randint(1, 2)))
+    simulation.run_for(0.3)  # Its plan needs a worker of the live version.
     duration_s = feed(simulation, app.inputs[done_count:])
     if pick.random() < 0.6:
         simulation.disturb(duration_s + 3, fault_count=pick.choice((1, 3)))
+    simulation.finish(command)
 
 
 DRIVES = {

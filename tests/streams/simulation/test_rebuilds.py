@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.testing.workers import Faults, WorkerSimulation
-from tests.streams.simulation.rebuilds import RebuildLeader
+from tests.streams.simulation import commands
 
 WINDOWS = {
     "no window": None,
@@ -35,8 +35,8 @@ def updates(window, *, is_rebuilt, records=LATE_RECORD):
             simulation.write("clicks", (key, b"", 5_000 + time_ms, None, None))
             simulation.settle(0.25)
         if is_rebuilt:
-            RebuildLeader(simulation, old, limited_counts(2, window))
-            simulation.start_workers(1)
+            rebuild = commands.rebuild(simulation, limited_counts(2, window))
+            simulation.finish(simulation.command(rebuild))
             simulation.settle()
         simulation.write("clicks", (b"z", b"", 20_000, None, None))
         simulation.settle(0.25)

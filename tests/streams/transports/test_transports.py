@@ -8,11 +8,15 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
-from flowlog.client.offsets import Partition
+from flowlog.client.bounded import BoundedReader, stable_ranges
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.settings import ClientSettings
+from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.control_log import ControlLog
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import OFFSET_UNKNOWN, CommitRefusedError, Committed
+from flowlog.streams.ports import OFFSET_UNKNOWN, CommitRefusedError, Committed, GroupTerms
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.transport import KafkaTransport
@@ -99,8 +103,8 @@ class Site:
         out = app.topic(self.out, value=int, config={"max.message.bytes": "10000"})
         app.topic(self.input, value=str).count(name="counts").to(out)
         self.transport, self._stack = transport, stack
-        self.topics = transport.prepare_topics(app.topology(), partitions=2)
-        self.view = self._closing(transport.open_view())
+        self.topics = AppTopics(transport.open_admin(), app.topology(), partitions=2)
+        self.view = transport.open_admin()
         self._plain = None
 
     def output(self, *, is_transactional=True):
@@ -109,7 +113,7 @@ class Site:
         return self._closing(output)
 
     def join(self, *, paused=(), waits=True):
-        reader = self.transport.open_input(self.topics.topology, threading.Event())
+        reader = self.transport.open_input(GroupTerms.of(self.topics.topology), threading.Event())
         member = Member(self._closing(reader), paused)
         member.until(lambda: not waits or len(member.owned) == 2)
         return member
@@ -155,7 +159,8 @@ KAFKA = pytest.mark.e2e, pytest.mark.thorough
 def site(request):
     is_classic = request.param.endswith("classic")
     if request.param.startswith("memory"):
-        transport = MemoryTransport(MemoryCluster(is_incremental=not is_classic))
+        transport = MemoryTransport(cluster := MemoryCluster(is_incremental=not is_classic))
+        cluster.trims = True
     else:
         broker = "kafka" if "Apache" in request.param else "flowlog_broker"
         broker = "older_kafka" if "older" in request.param else broker
@@ -386,10 +391,72 @@ def test_a_changelog_is_read_from_an_offset_without_what_was_aborted(site):
 
 def test_the_topics_of_an_app_are_created_and_described(site):
     names = [site.input, site.out, site.changelog]
-    assert set(names) <= set(site.view.topic_names())
+    assert set(names) <= set(site.view.partition_counts())
     found = site.view.describe_topics([*names, site.name + "-missing"])
     assert {name: one.partition_count for name, one in found.items()} == dict.fromkeys(names, 2)
     assert len({one.topic_id for one in found.values()}) == 3
     for name in site.input, site.changelog:
         assert (site.topics.ids[name], site.topics.counts[name]) == (found[name].topic_id, 2)
     site.topics.check()
+
+
+# Bounded reads and administration
+
+
+def bounded(site, start, end, **options):
+    reader = BoundedReader(site.view, {Partition(*site.first): OffsetRange(start, end)}, **options)
+    return [one.offset() for one in reader]
+
+
+def test_a_bounded_read_waits_for_a_transaction_only_if_its_range_reaches_into_it(site):
+    site.view.append(site.input, [row(b"0"), row(b"1")])
+    output = site.output()
+    output.send(site.input, [row(b"2")], 0)
+    site.wait_for_ends(site.first, 2, 3)
+    assert [one.end for one in stable_ranges(site.view, [Partition(*site.first)]).values()] == [2]
+    assert (bounded(site, 0, 1), bounded(site, 1, 2)) == ([0], [1])
+    with pytest.raises(ClientError) as caught:
+        bounded(site, 0, 3, patience_s=0.1)
+    assert caught.value.code == "TIMED_OUT"
+    assert output.commit([], None, bool)
+    assert bounded(site, 0, 4) == [0, 1, 2], "it ends at the marker"
+
+
+def test_a_bounded_read_reports_the_records_that_its_partition_lacks(site):
+    site.view.append(site.input, [row(b"")] * 5)
+    site.view.delete_records({Partition(*site.first): 3})
+    for start, end in (1, 5), (7, 9):
+        with pytest.raises(ClientError, match=f"at offset {start}") as caught:
+            bounded(site, start, end)
+        assert caught.value.code == "RECORDS_DELETED"
+    lost = {}
+    assert bounded(site, 1, 5, on_deleted=lost.__setitem__) == [3, 4]
+    assert list(lost.values()) == [OffsetRange(1, 3)]
+
+
+def test_a_control_log_is_followed_and_starts_over_when_it_is_replaced(site):
+    first, second = (ControlLog(site.view, f"{site.name}.log", int) for _ in range(2))
+    assert second.read().entries == []
+    first.append(1, "no entry")
+    with closing(second):
+        assert second.read().entries == [1]
+        first.append(2)
+        eventually(lambda: second.poll() or second.entries == [1, 2])
+        site.view.delete_topic(first.part.topic)
+        eventually(lambda: first.part.topic not in site.view.partition_counts())
+        first.append(3, 4, 5, 6)
+        assert second.read().entries == [3, 4, 5, 6]
+
+
+def test_only_a_group_without_members_is_changed(site):
+    admin, part, member = site.view, Partition(*site.first), site.join()
+    assert [len(one.partitions) for one in admin.members(site.name)] == [2]
+    with pytest.raises(ClientError) as caught:
+        admin.delete_group(site.name)
+    assert caught.value.code == "GROUP_NOT_EMPTY"
+    member.reader.close()
+    eventually(lambda: not admin.members(site.name))
+    admin.set_offsets(site.name, {part: 0}, {part: "note"})
+    assert admin.commits(site.name) == [Committed(*site.first, 0, "note")]
+    admin.delete_group(site.name)
+    assert admin.commits(site.name) == []

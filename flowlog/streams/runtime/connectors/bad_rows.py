@@ -26,7 +26,7 @@ _OBSTACLE: Final = "it failed in a connector, not in a step"
 
 
 def set_aside(
-    connector: DeclaredConnector, bad: BadRow, output: Output | None, message: Any = None
+    connector: DeclaredConnector, bad: BadRow, output: Output, message: Any = None
 ) -> None:
     """Skip the row, or send its dead letter to `output`. `message`: a sink's record.
 
@@ -40,7 +40,6 @@ def set_aside(
     if not isinstance(policy, Dlq):
         log.warning("skipped: %s", text)
         return
-    assert output is not None
     kept = StepInput(connector.app, connector.topic.name, -1, obstacle=_OBSTACLE)
     row = bad.key, bad.raw, -1
     letter = dead_letter(bad.error, connector.name, message, row, None, kept, place=bad.place)

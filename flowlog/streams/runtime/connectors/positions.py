@@ -6,43 +6,39 @@ The empty key is for claims.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from typing import Any, Final
 from uuid import uuid4
 
 import msgspec
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
-from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.client.offsets import Partition
-from flowlog.client.topics import ids_differ, topic_ids
+from flowlog.client.bounded import NO_END, read_records
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.topics import ids_differ
 from flowlog.streams.connectors.protocols import ConnectorError
-from flowlog.streams.control.creating import create
-from flowlog.streams.ports import Output
+from flowlog.streams.control.creating import create, ids_of
+from flowlog.streams.ports import Admin, Output
 from flowlog.streams.topology.connectors import DeclaredSource
 
 _CLAIM: Final = b""
 _TOPIC_ID: Final = "topic-id"
 _CONFIG: Final = {"cleanup.policy": "compact", "segment.bytes": str(16 << 20)}
-_POLL_S: Final = 0.02
 
 
-def prepare_positions(cluster: Cluster, source: DeclaredSource) -> None:
+def prepare_positions(admin: Admin, source: DeclaredSource) -> None:
     """Create the topic if it is missing."""
-    if source.positions_topic not in cluster.topic_names():
-        create(cluster, source.positions_topic, 1, _CONFIG)
+    if source.positions_topic not in admin.partition_counts():
+        create(admin, source.positions_topic, 1, _CONFIG)
 
 
 class Positions:
     """Written in the transactions of `output`, whose start has fenced the source's last reader."""
 
-    def __init__(self, cluster: Cluster, source: DeclaredSource, output: Output) -> None:
-        self._cluster = cluster
+    def __init__(self, admin: Admin, source: DeclaredSource, output: Output) -> None:
+        self._admin = admin
         self._source = source
         self._output = output
-        self._topic_id = topic_ids(cluster, [source.name])[source.name]
+        self._topic_id = ids_of(admin, [source.name])[source.name]
 
     def send(self, positions: Mapping[str, Any]) -> None:
         """Add changed positions to the transaction."""
@@ -64,20 +60,15 @@ class Positions:
             ConnectorError: they are of an earlier topic of the same name.
         """
         found: dict[bytes | None, Any] = {}
-        give_up_s = time.monotonic() + self._cluster.timeout_s
-        with RecordReader(self._cluster, group=None, committed_only=True) as reader:
-            reader.assign({Partition(self._source.positions_topic, 0): 0})
-            while _CLAIM not in found or found[_CLAIM].value != claim:
-                if time.monotonic() > give_up_s:
-                    raise ClientError(f"cannot read {self._source.positions_topic}", code=TIMED_OUT)
-                for item in reader.poll(_POLL_S):
-                    if not isinstance(item, Partition):
-                        found[item.key] = item
-                        give_up_s = time.monotonic() + self._cluster.timeout_s
+        whole = {Partition(self._source.positions_topic, 0): OffsetRange(0, NO_END)}
+        for record in read_records(self._admin, whole):
+            if (record.key, record.value) == (_CLAIM, claim):
+                break
+            found[record.key] = record
         return {key.decode(): self._decoded(one) for key, one in found.items() if key and one.value}
 
     def _send(self, key: bytes, value: bytes | None) -> None:
-        row = key, value, time.time_ns() // 1_000_000, [(_TOPIC_ID, self._topic_id.encode())], None
+        row = key, value, self._admin.clock.now_ms(), [(_TOPIC_ID, self._topic_id.encode())], None
         for refusal, _ in self._output.send(self._source.positions_topic, [row], 0):
             raise ConnectorError(f"source {self._source.name} cannot store a position: {refusal}")
 

@@ -1,10 +1,9 @@
-"""Gives each connector a thread, and starts it again after errors that may pass."""
+"""Runs each connector in the background, and starts it again after errors that may pass."""
 
 from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Sequence
 from math import inf
 from typing import Final
@@ -12,23 +11,22 @@ from typing import Final
 import msgspec
 
 from flowlog.base.logs import shortened
-from flowlog.client.cluster import Cluster
-from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
-from flowlog.client.settings import ClientSettings
+from flowlog.client.bounded import RECORDS_DELETED
+from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
 from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
-from flowlog.streams.ports import CommitRefusedError
+from flowlog.streams.control.matches import may_pass
+from flowlog.streams.ports import Admin, Background, CommitRefusedError, GroupTerms, Transport, Work
 from flowlog.streams.runtime.results.failures import line_of_user
 from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
 
 from .endpoint import Endpoint
-from .member import ConnectorMember
 from .positions import prepare_positions
 from .sinking import run_sink
 from .sourcing import run_source
-from .turn import Turn
+from .turn import Seat, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
@@ -53,100 +51,100 @@ _BUGS: Final = (
 class Connectors:
     """A worker's connectors. They outlast its sessions, and hold up no task."""
 
-    def __init__(self, settings: ClientSettings, declared: Sequence[DeclaredConnector]) -> None:
+    def __init__(self, declared: Sequence[DeclaredConnector] = ()) -> None:
         """Nothing connects yet."""
+        self._loops = [_ConnectorLoop(one) for one in declared]
         self._stop = threading.Event()
-        self._threads = [_ConnectorThread(settings, one, self._stop) for one in declared]
-        self._has_started = False
-        self.endpoints = [one.endpoint for one in self._threads if one.endpoint.path]
+        self._transport: Transport | None = None
+        self._running: dict[str, Background] = {}
+        self.endpoints = [one.endpoint for one in self._loops if one.endpoint.path]
         """What the worker's HTTP port has to serve."""
 
-    def follow(self, *, app: str, address: str, is_live: bool) -> None:
-        """Start them once the app's version is live. Raises the error of one that has failed.
+    def follow(self, transport: Transport, app: str, address: str) -> None:
+        """Have them run on this transport. Raises the error of one that has failed.
 
         `address`: of the worker's HTTP port, or "".
         """
-        if is_live and not self._has_started:
-            self._has_started = True
-            for thread in self._threads:
-                thread.client_id = member_client_id(app, address)
-                thread.start()
-        for thread in self._threads:
-            if thread.failure is not None:
-                raise thread.failure
+        if transport is not self._transport:
+            self.close()
+            self._transport, self._stop = transport, threading.Event()
+            for loop in self._loops:
+                name, loop.failure = loop.status.name, None
+                work = loop.run(transport, member_client_id(app, address), self._stop)
+                self._running[name] = transport.start(f"flowlog-{name}", work)
+        for loop in self._loops:
+            if loop.failure is not None:
+                raise loop.failure
 
     def statuses(self) -> list[ConnectorStatus]:
         """Copies; for any thread."""
-        return [msgspec.structs.replace(thread.status) for thread in self._threads]
+        return [msgspec.structs.replace(loop.status) for loop in self._loops]
 
     def close(self) -> None:
         """Let them write what they have. One that hangs is left behind; its successor fences it."""
         self._stop.set()
-        end_s = time.monotonic() + CLOSE_WAIT_S
-        for thread in self._threads if self._has_started else ():
-            thread.join(max(0.0, end_s - time.monotonic()))
-            if thread.is_alive():
-                log.warning("%s has not stopped in %d s", thread.status.name, CLOSE_WAIT_S)
+        if self._transport is not None:
+            now_s, self._transport = self._transport.clock.monotonic_s, None
+            end_s = now_s() + CLOSE_WAIT_S
+            for name, work in self._running.items():
+                if not work.join(max(0.0, end_s - now_s())):
+                    log.warning("%s has not stopped in %d s", name, CLOSE_WAIT_S)
 
 
-class _ConnectorThread(threading.Thread):
-    def __init__(
-        self, settings: ClientSettings, connector: DeclaredConnector, stop: threading.Event
-    ) -> None:
-        super().__init__(name=f"flowlog-{connector.name}", daemon=True)
+class _ConnectorLoop:
+    def __init__(self, connector: DeclaredConnector) -> None:
         self.status = _new_status(connector)
         self.failure: FlowlogError | None = None
-        self.client_id = ""
         self.endpoint = Endpoint(connector.info if isinstance(connector, DeclaredSource) else None)
-        self._cluster = Cluster(settings)
         self._connector = connector
-        self._stopping = stop
-        self._member: ConnectorMember | None = None
         self._pause_s, self._failed_s = RETRY_PAUSE_S[0], -inf
 
-    def run(self) -> None:
+    def run(self, transport: Transport, client_id: str, stop: threading.Event) -> Work:
+        admin, seat = transport.open_admin(), None
+        self.status.state = "standby"
         try:
-            while not self._stopping.is_set():
+            while not stop.is_set():
                 try:
-                    self._take_turn()
+                    if seat is None and (terms := self._terms(admin, client_id)):
+                        seat = Seat(transport.open_input(terms, stop))
+                    yield from self._take_turn(Turn(transport, admin, seat, stop))
                 except Exception as error:
-                    self._note_error(error)
+                    self._note_error(error, admin)
+                    yield RETRY_PAUSE_S[0] if seat is None else 0.0
         except FlowlogError as error:
             self.status.state, self.status.error = "failed", _text(error)
-            self.failure = error
-            if self._stopping.is_set():  # Nobody asks for it any more.
+            if stop.is_set():  # Nobody asks for it any more.
                 log.error("%s", error)
+            else:
+                self.failure = error
         finally:
-            self._leave()
+            if seat is not None:
+                seat.member.close()
 
-    def _take_turn(self) -> None:
+    def _take_turn(self, turn: Turn) -> Work:
         connector, status = self._connector, self.status
-        member = self._member = self._member or self._join()
-        turn = Turn(self._cluster, member, self._stopping)
         if status.state == "retrying":
-            turn.wait(self._pause_s)
+            yield from turn.pause(self._pause_s)
         if turn.is_over:
             return
-        if member is not None and not member.partitions:
+        if turn.seat is not None and not turn.seat.partitions:
             status.state, status.error = "standby", ""
-            turn.wait(inf)
+            yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
-            run_sink(connector, turn, status)
+            yield from run_sink(connector, turn, status)
         else:
-            run_source(connector, turn, status, self.endpoint)
+            yield from run_source(connector, turn, status, self.endpoint)
 
-    def _join(self) -> ConnectorMember | None:
-        connector, settings = self._connector, self._cluster.settings
-        if self.status.state == "retrying":
-            self._stopping.wait(RETRY_PAUSE_S[0])
-        if isinstance(connector, DeclaredSink):
-            return ConnectorMember(settings, connector.group, connector.topic.name, self.client_id)
-        if connector.info.on_every_worker:
-            return None
-        prepare_positions(self._cluster, connector)
-        return ConnectorMember(settings, connector.group, connector.positions_topic, self.client_id)
+    def _terms(self, admin: Admin, client_id: str) -> GroupTerms | None:
+        connector, topics = self._connector, [self._connector.topic.name]
+        if isinstance(connector, DeclaredSource):
+            if connector.info.on_every_worker:
+                return None
+            prepare_positions(admin, connector)
+            topics = [connector.positions_topic]
+        return GroupTerms(connector.group, topics, from_start=topics, connector_id=client_id)
 
-    def _note_error(self, error: Exception) -> None:
+    def _note_error(self, error: Exception, admin: Admin) -> None:
         """Raises FlowlogError if no retry would help."""
         status, connector = self.status, self._connector
         what = f"{status.kind} {connector.app}/{status.name}"
@@ -160,7 +158,7 @@ class _ConnectorThread(threading.Thread):
         if isinstance(error, FlowlogError) and not _may_pass(error):
             raise error
         first_s, longest_s = RETRY_PAUSE_S
-        before_s, self._failed_s = self._failed_s, time.monotonic()
+        before_s, self._failed_s = self._failed_s, admin.clock.monotonic_s()
         is_repeated = self._failed_s - before_s < 3 * longest_s
         self._pause_s = min(longest_s, 2 * self._pause_s) if is_repeated else first_s
         if isinstance(error, RetryLaterError):
@@ -170,16 +168,12 @@ class _ConnectorThread(threading.Thread):
         log.debug("%s failed", what, exc_info=error)
         log.warning("%s: %s; trying again in %g s", what, status.error, self._pause_s)
         if isinstance(error, ClientError):
-            self._cluster.reconnect()
-
-    def _leave(self) -> None:
-        if self._member is not None:
-            self._member.close()
+            admin.reconnect()
 
 
 def _may_pass(error: FlowlogError) -> bool:
-    if isinstance(error, ClientError):  # A new topic may be unknown to some broker.
-        return is_transient(error) or error.code == TOPIC_NOT_FOUND
+    if isinstance(error, ClientError):  # After a loss, the next start says what is missing.
+        return may_pass(error) or error.code == RECORDS_DELETED
     if isinstance(error, RegistryError):
         return error.may_pass
     return isinstance(error, CommitRefusedError)

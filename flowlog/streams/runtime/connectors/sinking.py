@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import time
+import logging
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass, field
+from math import inf
+from operator import methodcaller
 from typing import Any, Final
 
+from flowlog.client.bounded import NO_END, BoundedReader
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
-from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
-from flowlog.client.topics import ids_differ, request_deletion, topic_ids
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.topics import ids_differ
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connectors.protocols import (
     BadRow,
@@ -19,86 +22,41 @@ from flowlog.streams.connectors.protocols import (
     SinkBatch,
     SinkRow,
     SinkRun,
-    SinkWriter,
 )
+from flowlog.streams.control.creating import ids_of
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled
+from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled, Work
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.transports.kafka.sender import KafkaSender
 
 from .bad_rows import NOT_THE_ROW, set_aside
-from .member import ConnectorMember
 from .turn import POLL_S, Turn
+
+log: Final = logging.getLogger("flowlog.streams.connectors")
 
 POLL_RECORDS: Final = 10_000
 WAITING_BYTES_MAX: Final = 64 << 20
 """Of all partitions together. Each message counts `_MESSAGE_BYTES` more than its value."""
 TRIM_S: Final = 60.0
 _MESSAGE_BYTES: Final = 300
+_VALUE: Final = methodcaller("value")
+COMMIT_WAIT_S: Final = 10.0
 _OF_TOPIC: Final = "topic "
 """With the topic's id after it, the metadata of a commit for a target that keeps no offsets."""
 _AHEAD: Final = "ahead "
 """With the target's offset after it, the metadata of a commit at the end of a shorter topic."""
 
 
-def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
+def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
     """Write until the turn is over."""
-    member, topic = turn.member, sink.topic
-    assert member is not None
-    topic_id = topic_ids(turn.cluster, [topic.name])[topic.name]
-    committed = {
-        number: one for number, one in member.committed().items() if not _is_stale(one, topic_id)
-    }
-    ranges = offset_ranges(turn.cluster, [Partition(topic.name, one) for one in member.partitions])
-    bounds = {part.number: (one.start, one.end) for part, one in ranges.items()}
-    if new := [number for number in bounds if number not in committed]:  # So that lag shows.
-        member.commit([Committed(topic.name, number, bounds[number][0], "") for number in new])
-    run = SinkRun(
-        id=f"{sink.app}/{sink.name}/{topic_id}",
-        topic=topic.name,
-        partitions=member.partitions,
-        key_type=topic.key_serde_or_text.type,
-        value_type=topic.value_serde.row_type or topic.value_serde.type,
-        is_table=sink.is_table,
-        has_sessions=topic.key_serde_or_text.format == "session",
-    )
-    with ExitStack() as stack:
-        writer = stack.enter_context(sink.sink.open(run))
-        stored = writer.stored_offsets()
-        # Later than the target's offsets, which another worker may have moved until now.
-        ranges = offset_ranges(turn.cluster, list(ranges))
-        _note_ahead(member, stored or {}, ranges)
-        starts = {
-            part.number: start_offset(
-                sink, part.number, stored, committed.get(part.number), one.start, one.end
-            )
-            for part, one in ranges.items()
-        }
-        letters = None
-        if isinstance(sink.on_error, Dlq):
-            letters = stack.enter_context(closing(KafkaSender(turn.cluster.settings)))
-        member.read_from(starts)
-        stack.callback(member.read_from, {})
-        _SinkFeeder(sink, turn, member, writer, stored, letters, status, topic_id).run()
+    output = turn.transport.open_output(sink.group, is_transactional=False, stop=turn.stop)
+    with closing(output):
+        yield from _SinkFeeder(sink, turn, output, status).run()
 
 
 def _is_stale(committed: Committed, topic_id: str) -> bool:
     """Whether it is for an earlier topic of this name, and came after that topic's deletion."""
     _, found, of_id = (committed.metadata or "").partition(_OF_TOPIC)
     return bool(found) and ids_differ(of_id, topic_id)
-
-
-def _note_ahead(
-    member: ConnectorMember, stored: Mapping[int, int], ranges: Mapping[Partition, OffsetRange]
-) -> None:
-    """Remember where the target is ahead of the topic. Once the topic has grown, nothing shows that."""
-    marks = [
-        Committed(part.topic, part.number, one.end, f"{_AHEAD}{stored[part.number]}")
-        for part, one in ranges.items()
-        if stored.get(part.number, 0) > one.end
-    ]
-    if marks:
-        member.commit(marks)
 
 
 def start_offset(
@@ -156,49 +114,77 @@ class _Waiting:
 
 class _SinkFeeder:
     def __init__(
-        self,
-        sink: DeclaredSink,
-        turn: Turn,
-        member: ConnectorMember,
-        writer: SinkWriter,
-        stored: Mapping[int, int] | None,
-        letters: Output | None,
-        status: ConnectorStatus,
-        topic_id: str,
+        self, sink: DeclaredSink, turn: Turn, output: Output, status: ConnectorStatus
     ) -> None:
-        self._sink = sink
-        self._turn = turn
-        self._member = member
-        self._writer = writer
-        self._stored = dict(stored or {})
-        self._keeps_offsets = stored is not None
-        self._topic_id = topic_id
-        self._letters = letters
+        """`output`: for its dead letters, and its group's offsets."""
+        assert turn.seat is not None
+        self._sink, self._name = sink, sink.topic.name
+        self._turn, self._admin = turn, turn.admin
+        self._member, self._partitions = turn.seat.member, turn.seat.partitions
+        self._output = output
+        self._topic_id = ids_of(turn.admin, [self._name])[self._name]
+        self._stored: dict[int, int] = {}
+        self._keeps_offsets = False
         self._status = status
         self._waiting: dict[int, _Waiting] = {}
         self._ends: dict[int, int] = {}
         """Of the partitions that are read to their end, and whose end is not committed yet."""
         self._done: dict[int, int] = {}
         """Offsets to commit."""
-        self._behind = set(member.partitions)
+        self._behind = set(self._partitions)
         """Those that have not been written to their end. An idle one shows nothing of the target."""
 
-    def run(self) -> None:
-        try:
-            self._write_until_over()
-        finally:  # A target without offsets must not get again what it took before a failure.
-            if not self._turn.is_revoked:
-                self._commit()
+    def run(self) -> Work:
+        sink, topic, committed = self._sink, self._sink.topic, self._committed()
+        new = [(n, held.start, "") for n, held in self._held().items() if n not in committed]
+        self._commit_offsets(new)  # So that lag shows.
+        run = SinkRun(
+            id=f"{sink.app}/{sink.name}/{self._topic_id}",
+            topic=topic.name,
+            partitions=self._partitions,
+            key_type=topic.key_serde_or_text.type,
+            value_type=topic.value_serde.row_type or topic.value_serde.type,
+            is_table=sink.is_table,
+            has_sessions=topic.key_serde_or_text.format == "session",
+        )
+        with sink.sink.open(run) as self._writer, closing(self._open_reader(committed)) as reader:
+            try:
+                yield from self._write_until_over(reader)
+            finally:  # A target without offsets must not get again what it took before a failure.
+                if not self._turn.is_revoked:
+                    self._commit()
 
-    def _write_until_over(self) -> None:
-        turn, info, trim_s = self._turn, self._sink.info, time.monotonic() + TRIM_S
+    def _open_reader(self, committed: Mapping[int, Committed]) -> BoundedReader:
+        stored = self._writer.stored_offsets()
+        self._stored, self._keeps_offsets = dict(stored or {}), stored is not None
+        held = self._held()  # Later than the target's offsets, which another worker may move.
+        # Remember where the target is ahead of the topic. Once the topic has grown, nothing shows that.
+        ahead = [n for n in held if self._stored.get(n, 0) > held[n].end]
+        self._commit_offsets([(n, held[n].end, f"{_AHEAD}{self._stored[n]}") for n in ahead])
+        ranges = {}
+        for n, one in held.items():
+            start = start_offset(self._sink, n, stored, committed.get(n), one.start, one.end)
+            ranges[Partition(self._name, n)] = OffsetRange(start, NO_END)
+        return BoundedReader(self._admin, ranges, patience_s=inf)
+
+    def _held(self) -> dict[int, OffsetRange]:
+        found = self._admin.offset_ranges([Partition(self._name, n) for n in self._partitions])
+        return {part.number: one for part, one in found.items()}
+
+    def _committed(self) -> dict[int, Committed]:
+        found = self._member.committed([(self._name, number) for number in self._partitions])
+        return {x.partition: x for x in found if x.offset >= 0 and not _is_stale(x, self._topic_id)}
+
+    def _write_until_over(self, reader: BoundedReader) -> Work:
+        turn, info, trim_s = self._turn, self._sink.info, self._turn.clock.monotonic_s() + TRIM_S
         while not turn.is_over:
-            polled = self._member.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
+            polled = reader.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
+            yield from turn.pause(0)
             if turn.is_revoked:
                 return
             if polled.batches:
                 self._check_topic()
-            now_s = time.monotonic()
+            now_s = turn.clock.monotonic_s()
             self._take(polled, now_s)
             is_full = sum(one.size_bytes for one in self._waiting.values()) > WAITING_BYTES_MAX
             for partition, one in list(self._waiting.items()):
@@ -216,14 +202,16 @@ class _SinkFeeder:
     def _check_topic(self) -> None:
         """A consumer goes on at its old offset in a topic that was created anew, without a word."""
         name = self._sink.topic.name
-        if ids_differ(self._topic_id, topic_ids(self._turn.cluster, [name])[name]):
+        if ids_differ(self._topic_id, ids_of(self._admin, [name])[name]):
             raise ClientError(f"topic {name} was created anew", code=TOPIC_NOT_FOUND)
 
     def _take(self, polled: Polled, now_s: float) -> None:
         for (_, partition), messages in polled.batches.items():
             waiting = self._waiting.setdefault(partition, _Waiting(now_s))
             waiting.messages += messages
-            waiting.size_bytes += sum(map(len, messages)) + _MESSAGE_BYTES * len(messages)
+            waiting.size_bytes += sum(
+                map(len, filter(None, map(_VALUE, messages)))
+            ) + _MESSAGE_BYTES * len(messages)
         self._ends.update({partition: end for (_, partition), end in polled.ends.items()})
 
     def _write(self, partition: int, messages: Sequence[Any]) -> None:
@@ -274,10 +262,10 @@ class _SinkFeeder:
         place = f"{self._sink.topic.name}-{partition}@{message.offset()}"
         if message.key() is not None:
             place += f", key {message.key().decode(errors='replace')[:100]!r}"
-        set_aside(self._sink, BadRow(error, place), self._letters, message)
-        if self._letters is None:
+        set_aside(self._sink, BadRow(error, place), self._output, message)
+        if not isinstance(self._sink.on_error, Dlq):
             self._status.skipped += 1
-        elif self._letters.commit([], self._member, self._turn.stop.is_set):
+        elif self._output.commit([], self._member, self._turn.stop.is_set):
             self._status.dead_letters += 1
         else:
             raise CommitRefusedError("no broker responds")
@@ -299,11 +287,20 @@ class _SinkFeeder:
 
     def _commit(self) -> None:
         """Tell the group how far the target is."""
-        if self._done:
-            name = self._sink.topic.name
-            done = [Committed(name, p, at, self._metadata(p)) for p, at in self._done.items()]
-            self._member.commit(done)
-            self._done.clear()
+        self._commit_offsets([(n, offset, self._metadata(n)) for n, offset in self._done.items()])
+        self._done.clear()
+
+    def _commit_offsets(self, offsets: Sequence[tuple[int, int, str]]) -> None:
+        """If the group does not take them, some records come twice."""
+        if not offsets:
+            return
+        entries, now_s = [Committed(self._name, *x) for x in offsets], self._turn.clock.monotonic_s
+        end_s = now_s() + COMMIT_WAIT_S
+        try:
+            self._output.commit(entries, self._member, lambda: now_s() > end_s)
+        except CommitRefusedError as error:
+            log.debug("offsets of %s not committed: %s", self._name, error)
+            self._output.roll_back()
 
     def _metadata(self, partition: int) -> str:
         if self._keeps_offsets:
@@ -312,11 +309,11 @@ class _SinkFeeder:
 
     def _trim(self) -> None:
         """It does not wait for the answer: what is not deleted now is deleted next time."""
-        committed = self._member.committed()  # A target without offsets goes on from these.
+        committed = self._committed()  # A target without offsets goes on from these.
         before = {
             Partition(one.topic, number): min(one.offset, self._stored[number])
             for number, one in committed.items()
             if number in self._stored
         }
         if before:
-            request_deletion(self._turn.cluster, before)
+            self._admin.in_background(lambda: self._admin.delete_records(before))

@@ -7,15 +7,15 @@ must be there by then.
 from __future__ import annotations
 
 import logging
-import time
-from collections.abc import Callable
+from functools import partial
+from math import inf
 from typing import Final
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
-from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.client.offsets import Partition
+from flowlog.client.bounded import NO_END, BoundedReader, read_records, stable_ranges
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
+from flowlog.streams.control.creating import on_new_topic
+from flowlog.streams.ports import Admin
 from flowlog.streams.topology.connectors import DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
@@ -23,21 +23,35 @@ from .positions import prepare_positions
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
-_POLL_S: Final = 0.05
+POLL_S: Final = 0.05
+_KEY: Final = SNAPSHOT_POSITION.encode()
 
 
-def missing_snapshots(cluster: Cluster, topology: Topology) -> list[DeclaredSource]:
-    """The sources that the app's tables have to wait for."""
-    sources = _sources_of_tables(topology)
-    return [one for one in sources if not _find_snapshot(cluster, one, None)]
+class Snapshots:
+    """Follows the positions of the sources that the app's tables have to wait for."""
 
+    def __init__(self, admin: Admin, topology: Topology) -> None:
+        missing = {}
+        for source in _sources_of_tables(topology):
+            prepare_positions(admin, source)
+            part = Partition(source.positions_topic, 0)
+            ranges = on_new_topic(admin, partial(stable_ranges, admin, [part]))
+            if all(record.key != _KEY for record in read_records(admin, ranges)):
+                log.info("%s: the steps wait for the snapshot of %s", source.app, source.name)
+                missing[part] = OffsetRange(ranges[part].end, NO_END)
+        self._reader = BoundedReader(admin, missing, patience_s=inf)
 
-def wait_for_snapshot(
-    cluster: Cluster, source: DeclaredSource, goes_on: Callable[[], bool]
-) -> None:
-    """Block until it is committed, or `goes_on` returns false. That is called many times a second."""
-    log.info("%s: the steps wait for the snapshot of %s", source.app, source.name)
-    _find_snapshot(cluster, source, goes_on)
+    @property
+    def are_missing(self) -> bool:
+        return bool(self._reader.left)
+
+    def poll(self) -> None:
+        for part, messages in self._reader.poll(POLL_S).batches.items():
+            if any(message.key() == _KEY for message in messages):
+                self._reader.stop(Partition(*part))
+
+    def close(self) -> None:
+        self._reader.close()
 
 
 def _sources_of_tables(topology: Topology) -> list[DeclaredSource]:
@@ -48,21 +62,3 @@ def _sources_of_tables(topology: Topology) -> list[DeclaredSource]:
         }
     sources = (one for one in topology.connectors if isinstance(one, DeclaredSource))
     return [one for one in sources if one.info.has_snapshot and one.name in topics]
-
-
-def _find_snapshot(
-    cluster: Cluster, source: DeclaredSource, goes_on: Callable[[], bool] | None
-) -> bool:
-    """Read the positions: to their end, or for as long as `goes_on` says."""
-    prepare_positions(cluster, source)
-    give_up_s = time.monotonic() + cluster.timeout_s
-    with RecordReader(cluster, group=None, committed_only=True) as reader:
-        reader.assign({Partition(source.positions_topic, 0): 0})
-        while goes_on() if goes_on else not reader.reached_ends:
-            for item in reader.poll(_POLL_S):
-                if not isinstance(item, Partition) and item.key == SNAPSHOT_POSITION.encode():
-                    return True
-                give_up_s = time.monotonic() + cluster.timeout_s
-            if goes_on is None and time.monotonic() > give_up_s:
-                raise ClientError(f"cannot read {source.positions_topic}", code=TIMED_OUT)
-    return False

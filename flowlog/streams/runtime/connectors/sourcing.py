@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -11,14 +10,13 @@ from typing import Any, Final
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.connector_status import ConnectorStatus
+from flowlog.streams.connection.sending import encode_checked
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.ports import CommitRefusedError, Output
+from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.runtime.results.outputs import OutRow
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.connectors import DeclaredSource
-from flowlog.streams.transports.kafka.sender import KafkaSender, TransactionalSender
 
 from .bad_rows import NOT_THE_ROW, set_aside
 from .endpoint import Endpoint
@@ -32,12 +30,12 @@ _ROW_ERRORS: Final = FlowlogError, TypeError, ValueError, OverflowError
 
 def run_source(
     source: DeclaredSource, turn: Turn, status: ConnectorStatus, endpoint: Endpoint
-) -> None:
+) -> Work:
     """Read until the turn is over."""
     with closing(_open_output(source, turn)) as output:
         while not turn.is_over:
             try:
-                _SourceWriter(source, turn, output, status).run(endpoint)
+                yield from _SourceWriter(source, turn, output, status).run(endpoint)
                 break
             except CommitRefusedError:
                 if not output.has_met_limit:
@@ -45,19 +43,17 @@ def run_source(
                 output.roll_back()  # Only this sender knows which rows the topic rejects.
     if not turn.is_over:
         status.state = "finished"
-        turn.wait(inf)
+        yield from turn.pause(inf)
 
 
-def _open_output(source: DeclaredSource, turn: Turn) -> KafkaSender:
+def _open_output(source: DeclaredSource, turn: Turn) -> Output:
     """One transactional id for all workers: a new reader fences the last, whatever the group thinks.
 
     A source on every worker has none. Nobody would end a dead worker's open transaction.
     """
-    settings = turn.cluster.settings
-    if source.info.on_every_worker:
-        return KafkaSender(settings)
-    return TransactionalSender(
-        settings, source.group, is_stopping=turn.stop.is_set, fixed_id=source.group
+    name, is_alone = source.group, not source.info.on_every_worker
+    return turn.transport.open_output(
+        name, is_transactional=is_alone, stop=turn.stop, fixed_id=name
     )
 
 
@@ -69,30 +65,30 @@ class _SourceWriter:
         self._turn = turn
         self._output = output
         self._status = status
-        self._positions = Positions(turn.cluster, source, output)
+        self._positions = Positions(turn.admin, source, output)
         self._opened_s: float | None = None
         """When the open transaction began."""
         self._record_count = self._bad_count = 0
         self._callbacks: list[Callable[[], None]] = []
 
-    def run(self, endpoint: Endpoint) -> None:
+    def run(self, endpoint: Endpoint) -> Work:
         if self._source.info.on_every_worker:
-            self._read({}, endpoint)
+            yield from self._read({}, endpoint)
             return
         positions = self._positions.read_until(self._claim())
         try:
-            self._read(positions, endpoint)
+            yield from self._read(positions, endpoint)
         except ConnectorError:
             if self._opened_s is None:  # If a successor has outdated the positions, this fails.
                 self._claim()
             raise
 
     def _claim(self) -> bytes:
-        claim, self._opened_s = self._positions.claim(), time.monotonic()
+        claim, self._opened_s = self._positions.claim(), self._turn.clock.monotonic_s()
         self._commit()
         return claim
 
-    def _read(self, positions: dict[str, Any], endpoint: Endpoint) -> None:
+    def _read(self, positions: dict[str, Any], endpoint: Endpoint) -> Work:
         source, turn = self._source, self._turn
         run = SourceRun(
             app=source.app,
@@ -105,11 +101,11 @@ class _SourceWriter:
         with closing(source.source.read(run)) as chunks:
             for chunk in chunks:
                 self._send(chunk)
-                is_old = time.monotonic() - (self._opened_s or inf) > BACKLOG_COMMIT_S
+                is_old = self._turn.clock.monotonic_s() - (self._opened_s or inf) > BACKLOG_COMMIT_S
                 if is_old or not chunk.has_more:
                     self._commit()
                     self._status.state, self._status.error = "running", ""
-                turn.wait(0)
+                yield from turn.pause(0)
                 if turn.is_over:
                     break
             if not turn.is_revoked:
@@ -120,7 +116,7 @@ class _SourceWriter:
             self._callbacks.append(chunk.on_commit)
         if not (chunk.records or chunk.positions or chunk.bad_rows):
             return
-        self._opened_s = self._opened_s or time.monotonic()
+        self._opened_s = self._opened_s or self._turn.clock.monotonic_s()
         bad_rows = list(chunk.bad_rows)
         rows = self._encoded(chunk, bad_rows)
         refused = self._output.send(self._source.name, rows)
@@ -135,7 +131,7 @@ class _SourceWriter:
         self._bad_count += len(bad_rows)
 
     def _encoded(self, chunk: Chunk[Any, Any], bad_rows: list[BadRow]) -> list[OutRow]:
-        topic, now_ms = self._source.topic, time.time_ns() // 1_000_000
+        topic, now_ms = self._source.topic, self._turn.clock.now_ms()
         encode = _encoder(self._source, topic.value_serde, "value")
         encode_key = _encoder(self._source, topic.key_serde_or_text, "key")
         rows: list[OutRow] = []
@@ -174,8 +170,6 @@ class _SourceWriter:
 
 
 def _encoder(source: DeclaredSource, serde: Serde[Any], what: str) -> Callable[[Any], bytes]:
-    from flowlog.streams.connection.sending import encode_checked
-
     if source.info.checks_values:
         return serde.encode
     return partial(encode_checked, serde, what=what, topic=source.name)

@@ -1,46 +1,71 @@
-"""The time for which this worker runs a connector."""
+"""A connector's place in its own consumer group, and the time for which this worker runs it."""
 
 from __future__ import annotations
 
 import threading
-import time
+from collections.abc import Collection, Sequence
 from typing import Final
 
-from flowlog.client.cluster import Cluster
-
-from .member import ConnectorMember
+from flowlog.streams.ports import Admin, Committed, GroupInput, TopicPart, Transport, Work
 
 POLL_S: Final = 0.1
 
 
+class Seat:
+    """A `GroupListener` that learns its partitions, and reads none of them through the group."""
+
+    def __init__(self, member: GroupInput) -> None:
+        self.member = member
+        self.partitions: Sequence[int] = ()
+        self.rebalance_count = 0
+        member.subscribe(self)
+
+    def before_assigned(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
+        self.partitions = sorted(number for _, number in parts)
+        self.rebalance_count += 1
+        return ()
+
+    def on_assigned(self, partitions: Sequence[Committed]) -> Collection[TopicPart]:
+        return ()
+
+    def on_revoked(self, partitions: Collection[TopicPart]) -> None:
+        self.on_lost()
+
+    def on_lost(self) -> None:
+        self.before_assigned(())
+
+
 class Turn:
-    """It lasts until the group rebalances or the worker stops. Without a member, only the latter."""
+    """It lasts until the group rebalances or the worker stops. Without a seat, only the latter."""
 
     def __init__(
-        self, cluster: Cluster, member: ConnectorMember | None, stop: threading.Event
+        self, transport: Transport, admin: Admin, seat: Seat | None, stop: threading.Event
     ) -> None:
-        self.cluster = cluster
-        self.member = member
+        self.transport, self.admin, self.clock = transport, admin, transport.clock
+        self.seat = seat
         self.stop = stop
-        self._rebalance_count = member.rebalance_count if member else 0
+        self._rebalance_count = seat.rebalance_count if seat else 0
 
     @property
     def is_revoked(self) -> bool:
-        """Whether the group has rebalanced, as of the member's last poll."""
-        return self.member is not None and self.member.rebalance_count != self._rebalance_count
+        """Whether the group has rebalanced, as of the last pause."""
+        return self.seat is not None and self.seat.rebalance_count != self._rebalance_count
 
     @property
     def is_over(self) -> bool:
         return self.stop.is_set() or self.is_revoked
 
-    def wait(self, duration_s: float) -> None:
-        """Stay in the group for so long, or until the turn is over. The member must not be reading."""
-        end_s = time.monotonic() + duration_s
+    def pause(self, duration_s: float) -> Work:
+        """Stay in the group for so long, or until the turn is over."""
+        end_s = self.clock.monotonic_s() + duration_s
         while not self.is_over:
-            pause_s = max(0.0, min(POLL_S, end_s - time.monotonic()))
-            if self.member is None:
-                self.stop.wait(pause_s)
-            else:
-                self.member.poll(pause_s)
-            if time.monotonic() >= end_s:
+            yield max(0.0, min(POLL_S, end_s - self.clock.monotonic_s()))
+            if self.seat is not None:
+                self.seat.member.poll(0.0)
+            if self.clock.monotonic_s() >= end_s:
                 return
+
+    def wait(self, duration_s: float) -> None:
+        """Like `pause`, for a source's own code, which blocks."""
+        for pause_s in self.pause(duration_s):
+            self.clock.sleep(pause_s)

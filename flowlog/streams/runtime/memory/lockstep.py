@@ -14,13 +14,14 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
-from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.start_checks import problems
+from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError
+from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.lockstep_loop import LockstepLoop
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.session import Session, SessionOptions
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.task import Task
@@ -29,12 +30,13 @@ from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.topology.names import dlq_topic, replay_topic
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
-from flowlog.streams.transports.memory.admin import MemoryView, create_topics
 from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
 from flowlog.streams.transports.memory.log import Log, Message
 from flowlog.streams.transports.memory.machine import Killed, Point
 from flowlog.streams.transports.memory.output import BufferedOutput
 from flowlog.streams.transports.memory.transport import MemoryTransport
+
+from .calls import SteppedCalls
 
 ALL: Final = 2**31
 
@@ -52,9 +54,9 @@ class _TwoClocks(VirtualClock):
 
 class _Transport(MemoryTransport):
     def open_output(
-        self, app: str, *, is_transactional: bool, stop: threading.Event
+        self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
     ) -> BufferedOutput:
-        return BufferedOutput(self._cluster, self.machine, self._bytes_max)
+        return BufferedOutput(self._cluster, self.machine)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +84,7 @@ class LockstepWorker:
         self._clock = _TwoClocks(now_ms)
         self.cluster = MemoryCluster(self._clock)
         self.session: Session | None = None
-        self.topology = topology
+        self.topology = topology = replace(topology, pattern_partitions=partitions)
         self.global_rows = GlobalRows(topology.global_tables)
         self.tables = LocalTables(self)
         self._app = _App(topology.app, topology, partitions)
@@ -91,7 +93,8 @@ class LockstepWorker:
         self._transport = _Transport(self.cluster)
         self._transport.machine.fetch_limit = lambda limit: ALL
         self.cluster.create_topic(dlq_topic(topology.app), partitions)
-        create_topics(self.cluster, topology, partitions)
+        self.admin = self._transport.open_admin()
+        prepare_topics(self.admin, topology, partitions=partitions)
 
     # Topics
 
@@ -130,7 +133,13 @@ class LockstepWorker:
         self.crash()
         if wipe_state:
             self._stores.clear()
-        options = SessionOptions(self._open_store, StateMemory(), 0, is_lockstep=True)
+        options = SessionOptions(
+            self._open_store,
+            StateMemory(),
+            0,
+            is_lockstep=True,
+            open_calls=lambda _: SteppedCalls(self._transport.machine),
+        )
         session = self.session = Session(self._app, self._transport, options, threading.Event())
         self.topology, self.global_rows = session.topology, session.global_rows
         self._take_tasks(session)
@@ -142,21 +151,12 @@ class LockstepWorker:
             FlowlogError: a worker would refuse it; see `start_checks`.
         """
         self.commit()
-        cluster = self.cluster
-        inventory = Inventory(
-            topology.app,
-            MemoryView(cluster, self._transport.machine).positions(topology.app),
-            cluster.partition_counts(),
-            internal_topics=(),
-            unused_topics=(),
-            topic_ids=cluster.topic_ids,
-            definitions=tuple(cluster.definitions.values()),
-        )
-        for problem in problems(topology, inventory):
+        topology = replace(topology, pattern_partitions=self._app.partitions)
+        for problem in problems(topology, take_inventory(self.admin, topology.app, topology)):
             raise problem
         self.crash()
         self._app = replace(self._app, compiled=topology)
-        create_topics(cluster, topology, self._app.partitions)
+        prepare_topics(self.admin, topology, partitions=self._app.partitions)
 
     def run(self, *, commit: bool = True) -> None:
         """Work until nothing is left to do. After an error the next call goes on behind it.
@@ -189,7 +189,7 @@ class LockstepWorker:
         """Tell the tasks which writers have a backlog, as a starting worker does."""
         if self.session is not None:
             links = self.session.links
-            detect_backlogs(links.view, self.topology, links.topics.counts, self.running())
+            detect_backlogs(links.admin, self.topology, links.topics.counts, self.running())
 
     def crash(self, at: str = "now") -> None:
         """End the session: at once, or at a `Point` of a commit."""

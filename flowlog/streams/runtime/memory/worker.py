@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.machine import Killed
 from flowlog.streams.transports.memory.transport import MemoryTransport
 
+from .calls import SteppedCalls
 from .disk import Disk
 
 
@@ -28,13 +31,22 @@ class MemoryWorker:
         commit_interval_ms: int = COMMIT_INTERVAL_MS,
         standbys: bool = False,
         settings: ClientSettings | None = None,
+        runs_connectors: bool = False,
     ) -> None:
         self.app = app
         self.disk = disk
         self.transport = MemoryTransport(cluster, settings)
         self.machine = self.transport.machine
         self.session: Session | None = None
-        self._options = SessionOptions(disk.open_store, StateMemory(), commit_interval_ms, standbys)
+        self.connectors = Connectors(app.topology().connectors)
+        self._options = SessionOptions(
+            disk.open_store,
+            StateMemory(),
+            commit_interval_ms,
+            standbys,
+            open_calls=lambda _: SteppedCalls(self.machine),
+            connectors=self.connectors if runs_connectors else None,
+        )
         self._stop = threading.Event()
 
     def step(self) -> None:
@@ -45,6 +57,7 @@ class MemoryWorker:
         """Commit and leave the group."""
         self._stop.set()
         self._guarded(self._finish)
+        self._guarded(self.connectors.close)
 
     def kill(self, lost_count: Callable[[int], int] = lambda count: count) -> None:
         """End the process; see `Disk.crash`. Within a step, raise `Killed` after it."""
@@ -57,6 +70,8 @@ class MemoryWorker:
         if session is not None:
             error = error or Killed()
             session.__exit__(type(error), error, None)
+        with suppress(Killed):
+            self.connectors.close()
 
     def _guarded(self, action: Callable[[], None]) -> None:
         try:
@@ -73,7 +88,7 @@ class MemoryWorker:
         if self.session is None:
             self.session = Session(self.app, self.transport, self._options, self._stop)
         self.machine.run_background()
-        self.session.loop.step()
+        self.session.step()
 
     def _finish(self) -> None:
         if self.session is not None:

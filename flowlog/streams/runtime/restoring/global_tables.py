@@ -16,7 +16,7 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
 from flowlog.streams.key_warnings import MissedKeys, SpellingCheck
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import Background, ClusterView, Polled, TopicPart, Transport, Work
+from flowlog.streams.ports import Admin, Background, Polled, TopicPart, Transport, Work
 from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.topology.nodes import GlobalTableNode
 from flowlog.streams.topology.topics import Topic
@@ -134,9 +134,9 @@ class _Newest:
 class GlobalReader:
     """Keeps a worker's global tables up to date between `start` and `close`."""
 
-    def __init__(self, transport: Transport, view: ClusterView, rows: GlobalRows) -> None:
+    def __init__(self, transport: Transport, admin: Admin, rows: GlobalRows) -> None:
         self._transport = transport
-        self._view = view
+        self._admin = admin
         self._rows = rows
         self._loaded = threading.Event()
         self._is_closed = False
@@ -188,15 +188,15 @@ class GlobalReader:
         The tables keep their old rows until the new ones are fully loaded.
         """
         names = {table.topic.name: table.name for table in self._rows.tables}
-        topics, clock = self._view.describe_topics(names), self._transport.clock
+        topics, clock = self._admin.describe_topics(names), self._transport.clock
         parts = [
             Partition(name, n) for name, one in topics.items() for n in range(one.partition_count)
         ]
-        loading = {(p.topic, p.number): end for p, end in self._view.end_offsets(parts).items()}
+        loading = {(p.topic, p.number): end for p, end in self._admin.end_offsets(parts).items()}
         rows = GlobalRows(self._rows.tables)
         newest = _Newest(topics)
         next_poll_s = clock.monotonic_s() + POLL_INTERVAL_S
-        with closing(self._view.open_reader()) as reader:
+        with closing(self._admin.open_reader()) as reader:
             reader.assign(dict.fromkeys(loading, 0))
             while not self._is_closed:
                 for polled in reader.poll(POLL_S, limit=1), reader.poll(0, limit=BATCH_RECORDS):
@@ -216,11 +216,11 @@ class GlobalReader:
     def _have_changed(self, topics: Mapping[str, TopicIdentity]) -> Generator[float, None, bool]:
         """Whether a topic was deleted, recreated or given more partitions; logs the change."""
         try:
-            now = self._view.describe_topics([table.topic.name for table in self._rows.tables])
+            now = self._admin.describe_topics([table.topic.name for table in self._rows.tables])
             if now == topics:
                 return False
             yield RECHECK_AFTER_S
-            if self._view.describe_topics(now) != now:
+            if self._admin.describe_topics(now) != now:
                 return False  # a broker that has just started does not know all topics yet
         except ClientError as error:
             log.debug("cannot check the topics of global tables: %s", error)

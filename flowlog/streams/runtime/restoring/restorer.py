@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.ports import ClusterView, TopicPart, Transport, Work
+from flowlog.streams.ports import Admin, TopicPart, Transport, Work
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
 from flowlog.streams.topology.nodes import StoreNode
@@ -62,9 +62,9 @@ class RestoreJob:
 class Restorer:
     """Runs restore jobs; `finished_jobs` returns the completed ones."""
 
-    def __init__(self, transport: Transport, view: ClusterView) -> None:
+    def __init__(self, transport: Transport, admin: Admin) -> None:
         self._clock = transport.clock
-        self._view = view
+        self._admin = admin
         self._waiting: deque[Sequence[RestoreJob] | None] = deque()
         self._done: deque[RestoreJob] = deque()
         self.has_busy_tasks = False
@@ -117,7 +117,7 @@ class Restorer:
         """Retry for as long as any of the jobs is wanted."""
         while jobs := [job for job in jobs if not job.cancelled.is_set()]:
             try:
-                return self._view.offset_ranges([s.changelog for j in jobs for s in j.stores])
+                return self._admin.offset_ranges([s.changelog for j in jobs for s in j.stores])
             except ClientError as error:
                 if not is_transient(error):
                     raise
@@ -149,7 +149,7 @@ class Restorer:
             log.info("restored %d records in %.2f s (%.0f/s)", count, seconds, count / seconds)
 
     def _read(self, running: dict[TopicPart, _Running]) -> Work:
-        with closing(self._view.open_reader(is_strict=True)) as reader:
+        with closing(self._admin.open_reader(is_strict=True)) as reader:
             reader.assign({part: one.start_offset for part, one in running.items()})
             while running:
                 started_s = self._clock.thread_time_s()

@@ -23,8 +23,8 @@ from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import (
+    Admin,
     Background,
-    ClusterView,
     PartitionReader,
     Polled,
     TopicPart,
@@ -93,7 +93,7 @@ class Standbys:
     def __init__(
         self,
         transport: Transport,
-        view: ClusterView,
+        admin: Admin,
         topology: Topology,
         open_standby: OpenStandby,
         *,
@@ -104,7 +104,7 @@ class Standbys:
     ) -> None:
         self._transport = transport
         self._clock = transport.clock
-        self._view = view
+        self._admin = admin
         self._topology = topology
         self._open_standby = open_standby
         self._member_id = member_id
@@ -165,7 +165,7 @@ class Standbys:
         """The total lag in changelog records, markers included; None if it is unknown."""
         offsets = self.offsets()
         try:
-            ends = self._view.end_offsets(offsets)
+            ends = self._admin.end_offsets(offsets)
         except FlowlogError:
             return None
         return sum(max(0, ends[part] - offset) for part, offset in offsets.items())
@@ -173,7 +173,7 @@ class Standbys:
     def _work(self) -> Work:
         app, next_poll_s = self._topology.app, self._clock.monotonic_s() + POLL_INTERVAL_S
         try:
-            with closing(self._view.open_reader()) as reader:
+            with closing(self._admin.open_reader()) as reader:
                 while not self._is_closed:
                     if self._clock.monotonic_s() >= next_poll_s:
                         self._refresh(reader)
@@ -189,7 +189,7 @@ class Standbys:
         """Open and close standbys to match the current assignment."""
         me = self._member_id()
         try:
-            positions = self._view.positions(self._topology.app)
+            positions = self._admin.positions(self._topology.app)
         except FlowlogError as error:
             log.debug("cannot read the group's committed offsets: %s", error)
             return

@@ -27,18 +27,20 @@ from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
 from flowlog.streams.operators.timers import source_message
+from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.stored.failures import skip_note
+from flowlog.streams.topology.names import dlq_topic, failure_topic
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given
 
 from .counters import Outcome, Tally
-from .outputs import Outputs, OutRow
+from .outputs import Outputs
 from .step_inputs import HAS_EFFECTS, StepInputs
 
-log: Final = logging.getLogger(__name__)
+log: Final = logging.getLogger("flowlog.streams.runtime.tasks.failures")
 EXCERPT_CHARACTERS: Final = 4_000
 REPORTED_CHARACTERS: Final = 500
 OWN_CODE: Final = str(Path(__file__).parents[2])
@@ -93,10 +95,19 @@ class Failures:
             raise error
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
+        name = "?" if step is None else step.name
         outcome: Outcome
         if policy == SKIP or (message is None and row is None and isinstance(policy, Dlq)):
             outcome = "skipped"
             log.warning("skipped: %s", text)
+            note = (
+                None,
+                None,
+                time.time_ns() // 1_000_000,
+                skip_note(error, name, message, row),
+                None,
+            )
+            self._outputs.append_to(failure_topic(self._app))(note)
         elif isinstance(policy, Dlq):
             outcome = "dead_letters"
             log.warning("dead letter: %s", text)
@@ -107,7 +118,6 @@ class Failures:
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=line_of_user(error)) from error
-        name = "?" if step is None else step.name
         self._tally.steps[name][outcome] += 1
         self._tally.errors[name].append(_report(error, name, outcome, message, row, serde))
 

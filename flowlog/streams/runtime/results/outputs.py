@@ -3,21 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
-from flowlog.streams.records import Headers
+from flowlog.streams.ports import OutRow, Refused, Sender
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.nodes import Node
-
-OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
-"""Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row; or
-a `SentBy`)."""
-
-Refused = tuple[Exception, OutRow]
-"""A row that cannot be written (too large, for example), and the reason."""
-
-BY_KEY: Final = -1
-"""In place of a partition: it follows from the key. The number is librdkafka's."""
 
 
 class SentBy(NamedTuple):
@@ -25,20 +15,6 @@ class SentBy(NamedTuple):
 
     step: Node
     message: Any
-
-
-class Sender(Protocol):
-    """Where rows go: a Kafka producer, or the test driver's topics."""
-
-    def send(
-        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
-    ) -> Sequence[Refused]:
-        """Write rows; return those that the topic cannot take."""
-        ...
-
-    def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
-        """Write rows to a partition."""
-        ...
 
 
 class Outputs:

@@ -84,9 +84,10 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology
 from flowlog.web.events import event_response
 
+from .served_worker import ServedWorker
+
 if TYPE_CHECKING:
     from flowlog.streams.connection.events import ChangeEvents
-    from flowlog.streams.runtime.worker import Worker
 
 LIMIT_DEFAULT: Final = 100
 LIMIT_MAX: Final = 10_000
@@ -110,7 +111,7 @@ register_url_convertor("flowlog_key", _KeyConvertor())
 
 
 def build_asgi(
-    worker: Worker, tables: RoutedTables, events: ChangeEvents | None = None
+    worker: ServedWorker, tables: RoutedTables, events: ChangeEvents | None = None
 ) -> Starlette:
     """The worker's ASGI application."""
     routes = _Routes(worker, tables, events)
@@ -145,7 +146,9 @@ class _Threads:
 
 
 class _Routes:
-    def __init__(self, worker: Worker, tables: RoutedTables, events: ChangeEvents | None) -> None:
+    def __init__(
+        self, worker: ServedWorker, tables: RoutedTables, events: ChangeEvents | None
+    ) -> None:
         self._events = events
         self._worker = worker
         self._tables = tables

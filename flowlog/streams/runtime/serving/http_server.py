@@ -3,38 +3,53 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.web.server import ANY_ADDRESS, WebServer
 
+from .served_worker import ServedWorker
+
 if TYPE_CHECKING:
     from flowlog.streams.connection.events import ChangeEvents
     from flowlog.streams.queries.remote import RoutedTables
-    from flowlog.streams.runtime.worker import Worker
+
+
+class Pages(Protocol):
+    """An ASGI app for the paths that are not the worker's own."""
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None: ...
+
+    def close(self) -> None: ...
+
+
+OpenPages = Callable[[ClientSettings, str, str], Pages | None]
+"""Also takes the IP address at which the port listens, and the worker's address."""
 
 
 class HttpServer:
     """Listens at once, serves between `start` and `stop`."""
 
     def __init__(
-        self, worker: Worker, tables: RoutedTables, address: str, settings: ClientSettings
+        self,
+        worker: ServedWorker,
+        tables: RoutedTables,
+        address: str,
+        settings: ClientSettings,
+        open_pages: OpenPages | None = None,
     ) -> None:
         """Listen.
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
-            settings: for the console. The way to its brokers also gives a local address that other
+            settings: for the pages. The way to its brokers also gives a local address that other
                 workers can reach.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
         """
-        from flowlog.console.mount import MountedConsole, chosen_mode
-
-        mode = chosen_mode()
         self._server = WebServer(address, access=settings.http)
         host, port = self._server.host, self._server.port
         if host in ANY_ADDRESS:
@@ -44,11 +59,7 @@ class HttpServer:
         self._tables = tables
         self._events: ChangeEvents | None = None
         self._address = self.url.removeprefix("http://")
-        self._console: MountedConsole | None = None
-        if mode != "off":
-            self._console = MountedConsole(
-                settings, mode=mode, host=self._server.host, workers=[self._address]
-            )
+        self._pages = open_pages(settings, self._server.host, self._address) if open_pages else None
 
     def start(self) -> str:
         """Serve; return HOST:PORT, after `https://` with TLS."""
@@ -60,8 +71,8 @@ class HttpServer:
 
         self._events = ChangeEvents(lambda: self._worker.connect())
         routes = build_asgi(self._worker, self._tables, self._events)
-        if self._console is not None:
-            routes.router.default = self._console
+        if self._pages is not None:
+            routes.router.default = self._pages
         endpoints = self._worker.connectors.endpoints
         routes.router.routes[:0] = [Route(one.path, one) for one in endpoints]
         self._server.start(routes, open_paths=[one.path for one in endpoints if one.is_open])
@@ -71,8 +82,8 @@ class HttpServer:
         """Finish in-flight requests, then close."""
         if self._events is not None:
             self._events.close()
-        if self._console is not None:
-            self._console.close()
+        if self._pages is not None:
+            self._pages.close()
         self._server.stop()
 
     def close_socket(self) -> None:

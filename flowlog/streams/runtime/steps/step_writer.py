@@ -13,10 +13,11 @@ from flowlog import tracing
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.operators.rows import OnFailure, Record, Row
 from flowlog.streams.partitioner import partition_of
+from flowlog.streams.ports import OutRow, Refused
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
-from flowlog.streams.runtime.results.outputs import Outputs, OutRow, Refused, SentBy
+from flowlog.streams.runtime.results.outputs import Outputs, SentBy
 from flowlog.streams.runtime.results.step_inputs import HAS_EFFECTS, StepInputs
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given, Segment

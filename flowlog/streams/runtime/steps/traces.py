@@ -26,9 +26,9 @@ from flowlog.streams.topology.topology import SubTopology
 from flowlog.tracing import attributes, context_in, with_context
 
 if TYPE_CHECKING:
+    from flowlog.streams.ports import OutRow
     from flowlog.streams.runtime.calls.attempts import Item
     from flowlog.streams.runtime.calls.call_pool import AsyncFunction
-    from flowlog.streams.runtime.results.outputs import OutRow
 
 Run = Callable[[Sequence[Any]], None]
 Place = tuple[str, int]

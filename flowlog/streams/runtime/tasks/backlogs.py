@@ -16,7 +16,7 @@ from typing import Final
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
-from flowlog.streams.ports import ClusterView
+from flowlog.streams.ports import Admin
 from flowlog.streams.progress.plan import TaskName
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.stored.positions import decode_position
@@ -32,7 +32,7 @@ HasMore = Callable[[str, int], bool]
 
 
 def detect_backlogs(
-    view: ClusterView,
+    admin: Admin,
     topology: Topology,
     partition_counts: Mapping[str, int],
     running: Mapping[TaskId, Task],
@@ -54,9 +54,9 @@ def detect_backlogs(
     repartition_ends: Mapping[Partition, int] = {}
     try:
         # First, so that later marks are trusted.
-        repartition_ends = view.stable_offsets(repartitions)
-        entries = view.commits(topology.app, [(part.topic, part.number) for part in read])
-        ends = view.stable_offsets(read)
+        repartition_ends = admin.stable_offsets(repartitions)
+        entries = admin.commits(topology.app, [(part.topic, part.number) for part in read])
+        ends = admin.stable_offsets(read)
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
         more = {part for part, end in ends.items() if end > committed.get(part, 0)}
     except ClientError as error:
@@ -109,9 +109,9 @@ class IdleWriters:
     An idle writer sends nothing, so its readers cannot tell when its worker has died or hangs.
     """
 
-    def __init__(self, view: ClusterView, topology: Topology) -> None:
-        """Requests block the worker, so `view` should time out quickly."""
-        self._view = view
+    def __init__(self, admin: Admin, topology: Topology) -> None:
+        """Requests block the worker, so `admin` should time out quickly."""
+        self._admin = admin
         self._topology = topology
         self._next_check_s = -inf
 
@@ -145,8 +145,8 @@ class IdleWriters:
         parts = [(part.topic, part.number) for part in owners]
         offsets = {
             Partition(entry.topic, entry.partition): entry.offset
-            for entry in self._view.commits(self._topology.app, parts)
+            for entry in self._admin.commits(self._topology.app, parts)
             if (position := decode_position(entry.metadata)) is not None and position.is_idle
         }
-        ends = self._view.stable_offsets(offsets)
+        ends = self._admin.stable_offsets(offsets)
         return {owners[part] for part, end in ends.items() if end > offsets[part]}

@@ -6,8 +6,9 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
@@ -34,10 +35,10 @@ from flowlog.streams.ports import (
     OFFSET_UNKNOWN,
     Committed,
     GroupListener,
+    GroupTerms,
     Polled,
     TopicPart,
 )
-from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.kafka.group_input import ClusterInput
 from flowlog.streams.transports.kafka.group_protocol import (
     CLASSIC_SETTINGS,
@@ -46,6 +47,7 @@ from flowlog.streams.transports.kafka.group_protocol import (
 )
 from flowlog.streams.transports.kafka.leader_watch import CUT_OFF, SILENT_S, WARN_S
 from flowlog.streams.transports.kafka.sender import SILENT_BROKER_MS
+from flowlog.streams.transports.kafka.transport import CONNECTOR_ASSIGNOR
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -65,13 +67,22 @@ class InterpreterHeldError(FlowlogError):
         )
 
 
+class _ConnectorMember(ClassicMember):
+    """Its group reads one topic, so ranges are as even as what the assignor's name promises."""
+
+    def _joining(self) -> Any:
+        request = super()._joining()
+        protocol = replace(request.protocols[0], name=CONNECTOR_ASSIGNOR)
+        return replace(request, protocols=[protocol])
+
+
 class DirectInput(ClusterInput):
     """A `GroupInput` that fetches whole batches."""
 
     def __init__(
-        self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
+        self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event
     ) -> None:
-        super().__init__(cluster, protocol, topology, stop)
+        super().__init__(cluster, protocol, terms, stop)
         self.membership: Identity | None = None
         """As of the last assignment; see `GroupReader.membership`."""
         self._fetcher = Fetcher(cluster.settings, timeout_s=SILENT_BROKER_MS / 1000)
@@ -188,7 +199,7 @@ class DirectInput(ClusterInput):
         kind: Callable[..., Member] = partial(ConsumerMember, assignor=self.assignor)
         if not self.is_incremental:
             kind = partial(
-                ClassicMember,
+                _ConnectorMember if self._terms.connector_id else ClassicMember,
                 session_timeout_s=seconds("session.timeout.ms"),
                 heartbeat_s=seconds("heartbeat.interval.ms"),
             )

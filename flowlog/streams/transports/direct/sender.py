@@ -34,13 +34,15 @@ from flowlog.client.errors import (
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import (
+    BY_KEY,
     CommitRefusedError,
     Committed,
     GiveUp,
     MetadataTooLargeError,
+    OutRow,
+    Refused,
     SendError,
 )
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.transports.kafka import sender as shared
 from flowlog.streams.transports.kafka.commit_throttle import CommitThrottle
@@ -67,7 +69,12 @@ _FOR_THE_WORKER: Final = (UNSUPPORTED, WRONG_CLUSTER)
 
 
 def open_sender(
-    settings: ClientSettings, app: str, *, is_transactional: bool, is_stopping: Callable[[], bool]
+    settings: ClientSettings,
+    app: str,
+    *,
+    is_transactional: bool,
+    is_stopping: Callable[[], bool],
+    fixed_id: str = "",
 ) -> DirectSender:
     """A transactional sender waits for a broker that is away, until `is_stopping`.
 
@@ -76,7 +83,7 @@ def open_sender(
         ClientError: it does not respond, or refuses the login.
     """
     if is_transactional:
-        return DirectTransactionalSender(settings, app, is_stopping)
+        return DirectTransactionalSender(settings, app, is_stopping, fixed_id)
     delivery_s = _delivery_timeout_s(settings, inf)
     producer = Producer(_connect(settings), delivery_timeout_s=delivery_s)
     return DirectSender(producer, is_stopping, linger_ms=shared.LINGER_MS)
@@ -340,6 +347,10 @@ class DirectSender:
             self._abort(ABORT_WAIT_S)
             self._limits.learn()
 
+    @property
+    def has_met_limit(self) -> bool:
+        return bool(self._limits.refusing)
+
     def replace_failed_producer(self) -> None:
         """Without transactions, the next batch gets a new id by itself."""
 
@@ -402,8 +413,14 @@ class DirectTransactionalSender(DirectSender):
 
     _producer: TransactionalProducer
 
-    def __init__(self, settings: ClientSettings, app: str, is_stopping: Callable[[], bool]) -> None:
-        self.transactional_id = shared.new_transactional_id(app)
+    def __init__(
+        self,
+        settings: ClientSettings,
+        app: str,
+        is_stopping: Callable[[], bool],
+        fixed_id: str = "",
+    ) -> None:
+        self.transactional_id = fixed_id or shared.new_transactional_id(app)
         self._begun_s, self._timeout_s = inf, shared.transaction_timeout_ms(settings) / 1000
         producer = _transactional_producer(settings, self.transactional_id)
         try:

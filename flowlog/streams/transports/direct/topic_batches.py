@@ -11,7 +11,7 @@ from flowlog.client.direct.producer import Producer
 from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.native import codec
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.runtime.results.outputs import Refused
+from flowlog.streams.ports import Refused
 
 
 class TopicBatches:

@@ -1,15 +1,31 @@
-"""A worker's way to a Kafka cluster in whole batches. Only administration uses librdkafka."""
+"""A worker's way to a Kafka cluster in whole batches."""
 
 from __future__ import annotations
 
+import os
 import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing
 
-from flowlog.streams.ports import GroupInput, Output, PartitionReader
-from flowlog.streams.topology.topology import Topology
-from flowlog.streams.transports.kafka.admin import KafkaView
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.topics import with_new_topic
+from flowlog.streams.ports import (
+    Admin,
+    CommitRefusedError,
+    GroupInput,
+    GroupTerms,
+    Output,
+    OutRow,
+    PartitionReader,
+    SendError,
+)
+from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from flowlog.streams.transports.kafka.group_protocol import prepare_group
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
+from .choice import choose_transport
 from .group_input import DirectInput
 from .partition_reader import DirectPartitionReader
 from .sender import open_sender
@@ -18,18 +34,45 @@ from .sender import open_sender
 class DirectTransport(KafkaTransport):
     """See `Transport`. It needs the native codec."""
 
-    def open_view(self, *, is_quick: bool = False) -> KafkaView:
-        return _DirectView(self.cluster.quick() if is_quick else self.cluster)
+    def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
+        return DirectAdmin(self.cluster.quick() if is_quick else self.cluster)
 
-    def open_output(self, app: str, *, is_transactional: bool, stop: threading.Event) -> Output:
+    def open_output(
+        self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
+    ) -> Output:
         return open_sender(
-            self.settings, app, is_transactional=is_transactional, is_stopping=stop.is_set
+            self.settings,
+            app,
+            is_transactional=is_transactional,
+            is_stopping=stop.is_set,
+            fixed_id=fixed_id,
         )
 
-    def open_input(self, topology: Topology, stop: threading.Event) -> GroupInput:
-        return DirectInput(self.cluster, prepare_group(self.cluster, topology), topology, stop)
+    def open_input(self, terms: GroupTerms, stop: threading.Event) -> GroupInput:
+        cluster = self._cluster_for(terms)
+        return DirectInput(cluster, prepare_group(cluster, terms), terms, stop)
 
 
-class _DirectView(KafkaView):
+class DirectAdmin(KafkaAdmin):
     def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
-        return DirectPartitionReader(self._cluster.settings, is_strict=is_strict)
+        return DirectPartitionReader(self.settings, is_strict=is_strict)
+
+    def append(self, topic: str, rows: Sequence[OutRow]) -> None:
+        end_s = time.monotonic() + 2 * self.settings.timeout_s  # A silent leader uses up one limit.
+        with_new_topic(self._cluster, lambda: self._cluster.partitions_of(topic))
+        with closing(
+            open_sender(self.settings, "", is_transactional=False, is_stopping=bool)
+        ) as output:
+            try:
+                for refusal, _ in output.send(topic, rows, 0):
+                    raise refusal
+                if not output.commit([], None, lambda: time.monotonic() > end_s):
+                    raise ClientError(f"cannot write to {topic!r}: no response", code=TIMED_OUT)
+            except (CommitRefusedError, SendError) as error:  # The client's error says what to do.
+                raise (error.__context__ or error) from None
+
+
+def admin_of(cluster: Cluster) -> Admin:
+    """The administration port for code outside a worker."""
+    choice = choose_transport(cluster.settings, os.environ.get("FLOWLOG_TRANSPORT"))
+    return (DirectAdmin if choice.is_direct else KafkaAdmin)(cluster)

@@ -1,31 +1,79 @@
-"""Reads a Kafka cluster's topics, offsets and commits for a worker."""
+"""The administration port on a Kafka cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from typing import Final, TypeVar
 
-from flowlog.client import offsets
+from flowlog.base.background import in_background
+from flowlog.base.clock import SystemClock
+from flowlog.client import groups, offsets, topics
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
+from flowlog.client.configs import settings_of
+from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
+from flowlog.client.groups import GroupDetail
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.topics import TopicIdentity, describe_topics
-from flowlog.streams.ports import Committed, PartitionReader, TopicPart
-from flowlog.streams.stored.positions import TaskPosition, committed_positions
+from flowlog.client.producing import RecordWriter
+from flowlog.client.records import OutgoingRecord
+from flowlog.client.topics import NewTopic, TopicIdentity
+from flowlog.streams.ports import (
+    Admin,
+    AdminTransaction,
+    ClusterShape,
+    Committed,
+    OutRow,
+    PartitionReader,
+    TopicPart,
+)
 
 from .partition_reader import KafkaPartitionReader
+from .sender import end_transaction_of
+from .upgrade_transaction import transaction
+
+T = TypeVar("T")
+
+_NOT_FOR_STRICT_READERS: Final = "auto.offset.reset", "enable.partition.eof", "isolation.level"
 
 
-class KafkaView:
-    """See `ClusterView`."""
+class KafkaAdmin(Admin):
+    """See `Admin`. It reads and writes records with librdkafka."""
 
     def __init__(self, cluster: Cluster) -> None:
+        self.settings, self.clock = cluster.settings, SystemClock()
         self._cluster = cluster
 
-    def topic_names(self) -> Collection[str]:
-        return self._cluster.topic_names()
+    def describe_cluster(self) -> ClusterShape:
+        metadata = self._cluster.metadata()
+        replicas = {one.name: one.replication_factor for one in topics.list_topics(self._cluster)}
+        return ClusterShape(metadata.cluster_id or "", len(metadata.brokers), replicas)
+
+    def in_background(self, call: Callable[[], T]) -> Future[T]:
+        return in_background(call, "flowlog-admin")
+
+    def reconnect(self) -> None:
+        self._cluster.reconnect()
+
+    def partition_counts(self) -> dict[str, int]:
+        return {name: len(one.partitions) for name, one in self._cluster.metadata().topics.items()}
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
-        return describe_topics(self._cluster, names)
+        return topics.describe_topics(self._cluster, names)
+
+    def refuse_hidden(self, names: Collection[str]) -> None:
+        self._cluster.refuse_hidden(names)
+
+    def topic_settings(self, name: str) -> Mapping[str, str]:
+        return settings_of(self._cluster, name)
+
+    def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None:
+        topics.create_topic(self._cluster, topic, validate_only=validate_only)
+
+    def delete_topic(self, name: str) -> None:
+        topics.delete_topic(self._cluster, name)
 
     def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
         return offsets.offset_ranges(self._cluster, parts)
@@ -36,15 +84,55 @@ class KafkaView:
     def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         return offsets.last_stable_offsets(self._cluster, parts)
 
-    def commits(self, group: str, parts: Collection[TopicPart]) -> list[Committed]:
+    def offsets_at(self, parts: Collection[Partition], time_ms: int) -> dict[Partition, int]:
+        return offsets.offsets_for_time(self._cluster, parts, time_ms)
+
+    def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
+        from flowlog.client.compaction import is_compacted  # The protocol takes long to import.
+
+        return is_compacted(self._cluster, part, start_offset, end_offset)
+
+    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
+        ignored = _NOT_FOR_STRICT_READERS if is_strict else ()
+        kept = {k: v for k, v in self.settings.properties.items() if k not in ignored}
+        return KafkaPartitionReader(replace(self.settings, properties=kept), is_strict=is_strict)
+
+    def append(self, topic: str, rows: Sequence[OutRow]) -> None:
+        cluster = self._cluster
+        with topics.with_new_topic(cluster, lambda: RecordWriter(cluster, topic)) as writer:
+            for key, value, time_ms, headers, _ in rows:
+                writer.write(OutgoingRecord(key, value, tuple(headers or ()), 0, time_ms))
+        if writer.first_error is not None:
+            raise writer.first_error
+
+    def delete_records(self, before: Mapping[Partition, int]) -> None:
+        topics.delete_records(self._cluster, before)
+
+    def group_names(self) -> Collection[str]:
+        return [one.group_id for one in groups.list_groups(self._cluster)]
+
+    def describe_group(self, group: str) -> GroupDetail | None:
+        try:
+            return groups.describe_group(self._cluster, group)
+        except ClientError as error:
+            if error.code != GROUP_NOT_FOUND:
+                raise
+            return None
+
+    def commits(self, group: str, parts: Collection[TopicPart] | None = None) -> list[Committed]:
         found = committed_entries(self._cluster, group, parts)
         return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
 
-    def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
-        return committed_positions(self._cluster, group)
+    def set_offsets(
+        self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
+    ) -> None:
+        groups.alter_offsets(self._cluster, group, offsets, metadata)
 
-    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
-        return KafkaPartitionReader(self._cluster.settings, is_strict=is_strict)
+    def delete_group(self, group: str) -> None:
+        groups.delete_group(self._cluster, group)
 
-    def close(self) -> None:
-        """The cluster may be shared, and closes when it is dropped."""
+    def end_transaction_of(self, transactional_id: str) -> None:
+        end_transaction_of(self.settings, transactional_id)
+
+    def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
+        return transaction(self._cluster, group)

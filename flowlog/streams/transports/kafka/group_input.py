@@ -10,9 +10,7 @@ from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.streams.ports import OFFSET_UNKNOWN, Committed, GroupListener, TopicPart
-from flowlog.streams.runtime.start_offsets import StartOffsets
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.ports import OFFSET_UNKNOWN, Committed, GroupListener, GroupTerms, TopicPart
 
 from .abandoned_commits import end_abandoned_commits
 from .group_protocol import GroupProtocol, is_waiting_for
@@ -30,10 +28,10 @@ class ClusterInput:
     """The base of a `GroupInput` on a Kafka cluster. Used by the task thread only."""
 
     def __init__(
-        self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
+        self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event
     ) -> None:
         """`stop`: a broker that is away is waited for until this is set."""
-        self._topics = list(topology.source_topics())
+        self._topics = list(terms.topics)
         self.is_assigned = not self._topics  # A pattern may match nothing yet.
         self.is_incremental, self.assignor = protocol.is_incremental, protocol.assignor
         interval_ms = cluster.settings.number("max.poll.interval.ms", POLL_INTERVAL_MS)
@@ -42,9 +40,9 @@ class ClusterInput:
         self.ration = QuotaRation()
         """The sender that commits for this member adjusts it."""
         self._stop = stop
-        self._group = topology.app
+        self._group = terms.group
         self._quick_cluster = cluster.quick()
-        self._starts = StartOffsets(topology)
+        self._terms = terms
         self._listener: GroupListener
 
     def is_group_waiting(self) -> bool:
@@ -74,7 +72,7 @@ class ClusterInput:
     # What it calls
 
     def _take_partitions(self, new: Sequence[TopicPart]) -> None:
-        assigned = [*map(self._starts.usable, self._wait_for_committed(new))]
+        assigned = [*map(self._terms.usable, self._wait_for_committed(new))]
         committed = {(one.topic, one.partition): one.offset for one in assigned}
         waiting = set(self._listener.on_assigned(assigned))
         self._start_fetching({part: committed.get(part, OFFSET_UNKNOWN) for part in new})
@@ -85,7 +83,7 @@ class ClusterInput:
         self.is_assigned = True
 
     def _start_offset(self, part: TopicPart, offset: int) -> int:
-        is_first = offset < 0 and self._starts.is_from_start(part[0])
+        is_first = offset < 0 and part[0] in self._terms.from_start
         return OFFSET_BEGINNING if is_first else offset
 
     def _report_skipped(self, skipped: Mapping[TopicPart, int]) -> None:

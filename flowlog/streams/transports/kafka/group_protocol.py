@@ -24,7 +24,7 @@ from flowlog.client.errors import NOT_ALLOWED, UNSUPPORTED, ClientError, is_tran
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.ports import GroupTerms
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -73,7 +73,7 @@ class GroupProtocol(Enum):
         return {**config, "group.protocol": self.value, "group.remote.assignor": ASSIGNOR}
 
 
-def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
+def prepare_group(cluster: Cluster, terms: GroupTerms) -> GroupProtocol:
     """Choose the protocol and configure the group on the broker.
 
     Raises:
@@ -84,14 +84,14 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
     requested = properties.get("group.protocol", "")
     if requested == GroupProtocol.CLASSIC.value:
         return GroupProtocol.CLASSIC
-    numbers = _coordinator_first(cluster, topology.app)
+    numbers = _coordinator_first(cluster, terms.group)
     broker = _broker_settings(cluster, numbers)
     if (
-        _has_group_setting(cluster, topology.app, numbers[0])
+        _has_group_setting(cluster, terms.group, numbers[0])
         if broker is None
         else _has_assignor(broker)
     ):
-        _set_up(cluster, topology, broker)
+        _set_up(cluster, terms, broker)
         return GroupProtocol.CONSUMER
     if requested:
         raise ConfigError(
@@ -165,16 +165,16 @@ def _broker_settings(cluster: Cluster, numbers: list[int]) -> dict[str, str] | N
     return {}
 
 
-def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str] | None) -> None:
+def _set_up(cluster: Cluster, terms: GroupTerms, broker: Mapping[str, str] | None) -> None:
     """Set the group's co-partitioned topics, session timeout and heartbeat interval."""
-    known = describe_settings(cluster, ResourceKind.GROUP, topology.app)
+    known = describe_settings(cluster, ResourceKind.GROUP, terms.group)
     current = {setting.name: setting.value for setting in known}
 
     def change(wanted: Mapping[str, str]) -> None:
         if changes := {name: text for name, text in wanted.items() if current.get(name) != text}:
-            alter_settings(cluster, ResourceKind.GROUP, topology.app, to_set=changes)
+            alter_settings(cluster, ResourceKind.GROUP, terms.group, to_set=changes)
 
-    together = {_TOGETHER: ";".join(",".join(sorted(names)) for names in topology.topic_sets())}
+    together = {_TOGETHER: ";".join(",".join(sorted(names)) for names in terms.together)}
     times = {
         f"consumer.{name}": str(_within_bounds(name, cluster.settings, broker)) for name in _TIMES
     }

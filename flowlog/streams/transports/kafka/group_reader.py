@@ -20,8 +20,14 @@ from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of, reading_error
 from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
-from flowlog.streams.ports import BATCH_RECORDS, Committed, GroupListener, Polled, TopicPart
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.ports import (
+    BATCH_RECORDS,
+    Committed,
+    GroupListener,
+    GroupTerms,
+    Polled,
+    TopicPart,
+)
 
 from .group_input import POLL_INTERVAL_MS, ClusterInput
 from .group_protocol import GroupProtocol, protocol_lost
@@ -59,11 +65,11 @@ class GroupReader(ClusterInput):
     """A `GroupInput` on librdkafka."""
 
     def __init__(
-        self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
+        self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event
     ) -> None:
         from confluent_kafka import Consumer
 
-        super().__init__(cluster, protocol, topology, stop)
+        super().__init__(cluster, protocol, terms, stop)
         self.membership: Any = None
         """The group metadata as of the last assignment. Commits must use it: an evicted worker has
         no member id, and the broker accepts commits without one from anybody. With it, the group

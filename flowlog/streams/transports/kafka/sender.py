@@ -33,13 +33,15 @@ from flowlog.client.remedies import has_remedy
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.ports import (
+    BY_KEY,
     CommitRefusedError,
     Committed,
     GiveUp,
     MetadataTooLargeError,
+    OutRow,
+    Refused,
     SendError,
 )
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
 from .address_watch import AddressWatch

@@ -11,8 +11,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.streams.errors import KeyMissingError, RecordTimeError, RecordTooLargeError
-from flowlog.streams.ports import SendError
-from flowlog.streams.runtime.results.outputs import OutRow, Refused
+from flowlog.streams.ports import OutRow, Refused, SendError
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 

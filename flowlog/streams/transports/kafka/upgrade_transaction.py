@@ -9,10 +9,9 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, client_error
 from flowlog.client.offsets import Partition
-from flowlog.client.records import Headers
 from flowlog.client.settings import new_client
+from flowlog.streams.ports import INTERRUPTED, OutRow
 
-INTERRUPTED: Final = "UPGRADE_INTERRUPTED"
 _CALL_S: Final = 30.0
 _TIMEOUT_MS: Final = 900_000
 """The most that brokers allow by default. If the worker dies, the next one aborts it sooner."""
@@ -26,19 +25,13 @@ class Transaction:
         self._producer = producer
         self._group = group
 
-    def write(
-        self,
-        part: Partition,
-        key: bytes | None,
-        value: bytes | None,
-        timestamp_ms: int,
-        headers: Headers = (),
-    ) -> None:
+    def write(self, part: Partition, row: OutRow) -> None:
         """Queue a record, blocking while the queue is full."""
+        key, value, timestamp_ms, headers, _ = row
         place = {"partition": part.number, "timestamp": max(1, timestamp_ms)}  # 0 would be "now".
         while True:
             try:
-                self._producer.produce(part.topic, value, key, headers=list(headers), **place)
+                self._producer.produce(part.topic, value, key, headers=list(headers or ()), **place)
                 return
             except BufferError:
                 self._producer.poll(0.05)

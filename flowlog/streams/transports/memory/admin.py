@@ -1,36 +1,79 @@
-"""How a worker sees the topics, offsets and versions of a cluster in memory."""
+"""The administration port on a cluster in memory. Its process may die after each change."""
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import TypeVar
 
+from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
+from flowlog.client.groups import GroupDetail, GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.topics import TopicIdentity
-from flowlog.streams.control.start_checks import check_partition_counts
-from flowlog.streams.ports import CommitRefusedError, Committed, TopicPart
-from flowlog.streams.refusals import replaced
-from flowlog.streams.stored.positions import TaskPosition, decode_position
-from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.definition import Definition, define
-from flowlog.streams.topology.patterns import pattern_of, with_changes, with_matches
-from flowlog.streams.topology.topology import Matches, Topology
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, TopicIdentity
+from flowlog.streams.ports import (
+    Admin,
+    AdminTransaction,
+    ClusterShape,
+    Committed,
+    OutRow,
+    TopicPart,
+)
 
 from .cluster import MemoryCluster
-from .machine import Machine
+from .machine import Killed, Machine
 from .readers import MemoryReader
 
+T = TypeVar("T")
 
-class MemoryView:
-    """See `ClusterView`."""
 
-    def __init__(self, cluster: MemoryCluster, machine: Machine) -> None:
+class MemoryAdmin(Admin):
+    """See `Admin`."""
+
+    def __init__(
+        self,
+        cluster: MemoryCluster,
+        machine: Machine | None = None,
+        settings: ClientSettings | None = None,
+    ) -> None:
+        self.settings, self.clock = settings or ClientSettings(), cluster.clock
         self._cluster = cluster
-        self._machine = machine
+        self._machine = machine or Machine(cluster.clock)
 
-    def topic_names(self) -> Collection[str]:
-        return self._cluster.topics.keys()
+    def describe_cluster(self) -> ClusterShape:
+        return ClusterShape("", 1, {})
+
+    def in_background(self, call: Callable[[], T]) -> Future[T]:
+        future = Future[T]()
+        try:
+            future.set_result(call())
+        except ClientError as error:
+            future.set_exception(error)
+        return future
+
+    def reconnect(self) -> None:
+        """It has no connections."""
+
+    def refuse_hidden(self, names: Collection[str]) -> None:
+        """It has no ACLs."""
+
+    def partition_counts(self) -> dict[str, int]:
+        return self._cluster.partition_counts()
+
+    def topic_settings(self, name: str) -> Mapping[str, str]:
+        return self._cluster.settings.get(name, {})
+
+    def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None:
+        if topic.name in self._cluster.topics:
+            raise ClientError(f"topic {topic.name} exists", code="TOPIC_ALREADY_EXISTS")
+        if not validate_only:
+            with self._change() as cluster:
+                cluster.create_topic(topic.name, max(1, topic.partition_count), topic.settings)
+
+    def delete_topic(self, name: str) -> None:
+        with self._change() as cluster:
+            cluster.delete_topic(cluster.log(name, 0).topic)
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
         topics, ids = self._cluster.topics, self._cluster.topic_ids
@@ -46,135 +89,88 @@ class MemoryView:
     def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         return {part: self._cluster.log(part.topic, part.number).stable_offset for part in parts}
 
-    def commits(self, group: str, parts: Collection[TopicPart]) -> Sequence[Committed]:
-        offsets = self._cluster.group(group).offsets
-        return [offsets[part] for part in parts if part in offsets]
-
-    def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
-        return {
-            part: position
-            for part, entry in self._cluster.group(group).offsets.items()
-            if (position := decode_position(entry.metadata, entry.offset)) is not None
-        }
-
     def open_reader(self, *, is_strict: bool = False) -> MemoryReader:
         return MemoryReader(self._cluster, self._machine)
 
-    def close(self) -> None:
-        """It has no connections."""
+    def offsets_at(self, parts: Collection[Partition], time_ms: int) -> dict[Partition, int]:
+        found = {}
+        for part in parts:
+            messages, end = self._cluster.log(part.topic, part.number).read()
+            found[part] = next((m.offset() for m in messages if m.timestamp()[1] >= time_ms), end)
+        return found
 
-
-def create_topics(cluster: MemoryCluster, topology: Topology, partitions: int) -> None:
-    """Create those of an app's topics that are missing; `partitions` for those that name no count."""
-    counts = dict.fromkeys(sorted(topology.dead_letter_topics), partitions)
-    counts |= {topic.name: topic.partitions or partitions for topic in topology.external_topics}
-    counts |= cluster.partition_counts()
-    patterns = {pattern.name: partitions for pattern in topology.patterns}
-    for name, count in (counts | check_partition_counts(topology, counts | patterns)).items():
-        if name not in cluster.topics:
-            cluster.create_topic(name, count)
-
-
-class MemoryTopics:
-    """See `AppTopics`."""
-
-    def __init__(self, view: MemoryView, cluster: MemoryCluster, topology: Topology) -> None:
-        positions = view.positions(topology.app).values()
-        sorted_before = frozenset(topic for position in positions for topic in position.done)
-        self.topology = dataclasses.replace(topology, sorted_before=sorted_before)
-        self.counts = cluster.partition_counts() | topology.matched_counts()
-        self.ids: Mapping[str, str] = dict(cluster.topic_ids)
-        self.cluster_id = ""
-        self._cluster = cluster
-        self._named = set(topology.source_topics()) - topology.matched_counts().keys()
-        definition = define(topology, self.ids)
-        self.definition_id = definition.id
-        cluster.definitions[definition.id] = definition
-
-    def find_definition(self, definition_id: str) -> Definition | None:
-        return self._cluster.definitions.get(definition_id)
-
-    def check(self) -> None:
-        for name in self._named:
-            if self._cluster.topic_ids.get(name) != self.ids[name]:
-                raise replaced(self.topology.app, name, "")
-
-    def maybe_check(self) -> None:
-        """Topics change only when a test changes them; then the next `check` says so."""
-
-    def check_before_commit(self) -> None:
-        """Topics do not grow."""
-
-    def take_growth(self) -> bool:
+    def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
         return False
 
-    def check_gap(self, part: TopicPart, offset: int, messages: Sequence[Any]) -> None:
-        """Topics are not compacted."""
+    def append(self, topic: str, rows: Sequence[OutRow]) -> None:
+        for row in rows:
+            with self._change() as cluster:
+                cluster.write(topic, row, 0)
 
-    def maybe_trim(self, tasks: Sequence[Any]) -> None:
-        """Repartition topics keep their records, so that tests can read them."""
+    def delete_records(self, before: Mapping[Partition, int]) -> None:
+        for part, offset in before.items() if self._cluster.trims else ():
+            with self._change() as cluster:
+                log = cluster.log(part.topic, part.number)
+                log.start_offset = max(log.start_offset, min(offset, log.end_offset))
+
+    def group_names(self) -> Collection[str]:
+        return [name for name, one in self._cluster.groups.items() if one.members or one.offsets]
+
+    def describe_group(self, group: str) -> GroupDetail:
+        self._cluster.expire()
+        found = self._cluster.group(group)
+        members = tuple(
+            GroupMember(one.id, "", "", "memory", tuple(Partition(*p) for p in sorted(one.owned)))
+            for one in found.members.values()
+        )
+        state = "stable" if found.is_stable else "reconciling"
+        return GroupDetail(group, state, "", found.assignor, "", members)
+
+    def commits(self, group: str, parts: Collection[TopicPart] | None = None) -> list[Committed]:
+        offsets = self._cluster.group(group).offsets
+        return [one for part, one in offsets.items() if parts is None or part in parts]
+
+    def set_offsets(
+        self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
+    ) -> None:
+        rows = [Committed(p.topic, p.number, at, metadata.get(p, "")) for p, at in offsets.items()]
+        with self._change(group) as cluster:
+            cluster.commit_offsets(group, rows)
+
+    def delete_group(self, group: str) -> None:
+        with self._change(group) as cluster:
+            cluster.group(group).offsets.clear()
+
+    def end_transaction_of(self, transactional_id: str) -> None:
+        with self._change() as cluster:
+            cluster.fence(transactional_id)
+
+    def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
+        return nullcontext(_HeldTransaction(self._change(group), group))
+
+    @contextmanager
+    def _change(self, empty_group: str = "") -> Iterator[MemoryCluster]:
+        if self._machine.is_dead:
+            raise Killed
+        if empty_group and self.members(empty_group):
+            raise ClientError(f"group {empty_group} has members", code=GROUP_NOT_EMPTY)
+        yield self._cluster
+        self._machine.at("administered")
 
 
-class MemoryMatches:
-    """See `TopicMatches`."""
+class _HeldTransaction:
+    """An `AdminTransaction` that makes one change, at its commit."""
 
-    def __init__(self, view: MemoryView, cluster: MemoryCluster, topology: Topology) -> None:
-        self._view = view
-        self._cluster = cluster
-        self._topology = topology
-        self._started: Matches = ()
+    def __init__(self, change: AbstractContextManager[MemoryCluster], group: str) -> None:
+        self._change, self._group = change, group
+        self._rows: list[tuple[Partition, OutRow]] = []
 
-    @property
-    def has_changed(self) -> bool:
-        return bool(self._topology.patterns) and self._latest() != self._started
+    def write(self, part: Partition, row: OutRow) -> None:
+        self._rows.append((part, row))
 
-    def start(self) -> Topology:
-        if not self._topology.patterns:
-            return self._topology
-        self._started = self._latest()
-        return with_matches(self._topology, self._started)
-
-    def refresh(self) -> bool:
-        return self.has_changed
-
-    def startable(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
-        return [] if self.has_changed else parts
-
-    def check_commit(self) -> None:
-        if self.has_changed and not set(self._started) <= {None, *self._latest()}:
-            raise CommitRefusedError("a topic that matched a pattern was deleted")
-
-    def close(self) -> None:
-        """It has no thread."""
-
-    def _latest(self) -> Matches:
-        known = self._cluster.matches.get(self._topology.app, ())
-        names = [name for name in self._cluster.topics if pattern_of(self._topology, name)]
-        changes = {one.topic: (one.topic_id, 0) for one in known if one is not None}
-        for name, found in self._view.describe_topics(names).items():
-            changes[name] = found.topic_id, found.partition_count
-        latest = self._cluster.matches[self._topology.app] = with_changes(known, changes)
-        return latest
-
-
-class MemoryVersions:
-    """See `VersionStore`."""
-
-    def __init__(self, cluster: MemoryCluster, app: str) -> None:
-        self.versions = Versions()
-        self._cluster = cluster
-        self._app = app
-
-    def refresh(self) -> Versions:
-        self.versions = self._cluster.versions.get(self._app, self.versions)
-        return self.versions
-
-    def poll(self) -> Versions:
-        return self.refresh()
-
-    def append(self, entry: Versions) -> bool:
-        self._cluster.versions[self._app] = self.refresh().take(entry)
-        return self.refresh() == entry
-
-    def close(self) -> None:
-        """It has no connection."""
+    def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
+        entries = [Committed(part.topic, part.number, *one) for part, one in offsets.items()]
+        with self._change as cluster:
+            for part, row in self._rows:
+                cluster.write(part.topic, row, part.number)
+            cluster.commit_offsets(self._group, entries)

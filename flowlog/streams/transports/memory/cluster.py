@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
 from flowlog.client.errors import topic_not_found
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import Committed, TopicPart
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow
-from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.definition import Definition
-from flowlog.streams.topology.topology import Matches
+from flowlog.streams.ports import BY_KEY, Committed, OutRow, TopicPart
 
 from .group import Group
 from .log import Log, Message, Transaction
 
 START_MS: Final = 1_767_225_600_000  # 2026-01-01T00:00:00Z
+RECORD_BYTES_MAX: Final = 1_000_000
 TRANSACTION_TIMEOUT_S: Final = 60.0
 
 
@@ -65,14 +62,13 @@ class MemoryCluster:
         self.topics: dict[str, list[Log]] = {}
         self.topic_ids: dict[str, str] = {}
         self.producers: dict[str, Producer] = {}
-        self.versions: dict[str, Versions] = {}
-        self.matches: dict[str, Matches] = {}
-        self.definitions: dict[str, Definition] = {}
-        """Of all apps, by id."""
+        self.settings: dict[str, dict[str, str]] = {}
+        self.trims = False
+        """Whether it deletes records on request. Otherwise tests can read all that was written."""
         self.change_count = 0
         """Grows with every write and commit."""
         self._is_incremental = is_incremental
-        self._groups: dict[str, Group] = {}
+        self.groups: dict[str, Group] = {}
         self._numbers = count(1)
         self._null_key_turn = 0
 
@@ -82,17 +78,20 @@ class MemoryCluster:
 
     # Topics
 
-    def create_topic(self, name: str, partitions: int) -> None:
+    def create_topic(
+        self, name: str, partitions: int, settings: Mapping[str, str] | None = None
+    ) -> None:
         """Create a topic, or replace it with an empty one."""
         self.delete_topic(name)
         self.topics[name] = [Log(name, number) for number in range(partitions)]
         self.topic_ids[name] = self.new_id("topic")
+        self.settings[name] = {"max.message.bytes": str(RECORD_BYTES_MAX), **(settings or {})}
 
     def delete_topic(self, name: str) -> None:
         """Delete a topic, if it exists, and the offsets that groups have for it."""
         if self.topics.pop(name, None) is not None:
-            del self.topic_ids[name]
-            for group in self._groups.values():
+            del self.topic_ids[name], self.settings[name]
+            for group in self.groups.values():
                 group.offsets = {p: one for p, one in group.offsets.items() if p[0] != name}
 
     def partition_counts(self) -> dict[str, int]:
@@ -166,9 +165,9 @@ class MemoryCluster:
 
     def group(self, name: str) -> Group:
         """The group of that name; a new one is empty."""
-        if name not in self._groups:
-            self._groups[name] = Group(self.clock.monotonic_s, is_incremental=self._is_incremental)
-        return self._groups[name]
+        if name not in self.groups:
+            self.groups[name] = Group(self.clock.monotonic_s, is_incremental=self._is_incremental)
+        return self.groups[name]
 
     def commit_offsets(self, group: str, offsets: Sequence[Committed]) -> None:
         """Store a group's offsets."""
@@ -181,5 +180,5 @@ class MemoryCluster:
         for name, producer in self.producers.items():
             if producer.transaction is not None and producer.transaction.started_s < oldest_s:
                 self.fence(name)
-        for group in self._groups.values():
+        for group in self.groups.values():
             group.expire()

@@ -60,6 +60,11 @@ class Group:
             for member in self.members.values()
         )
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether it is stable, and will not drop a member."""
+        return self.is_stable and all(x.silent_since_s() == inf for x in self.members.values())
+
     def join(self, member: Member) -> None:
         """Add a member, or rebalance because its topics have changed."""
         self.members[member.id] = member

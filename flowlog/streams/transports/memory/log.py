@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from flowlog.streams.ports import Committed
-from flowlog.streams.runtime.results.outputs import OutRow
+from flowlog.streams.ports import Committed, OutRow
 
 CREATE_TIME: Final = 1
 

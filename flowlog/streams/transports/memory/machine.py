@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import suppress
 from math import inf
 from typing import Literal
 
@@ -11,12 +12,14 @@ from flowlog.streams.ports import Work
 
 from .cluster import VirtualClock
 
-Point = Literal["assigned", "sent", "flushed", "offsets", "committed"]
+Point = Literal["administered", "assigned", "sent", "flushed", "offsets", "committed", "outside"]
 """Where a fault can strike in the middle of a step.
 
+administered: it has changed a topic, a control log or a group.
 assigned: it has new partitions, and has read their offsets.
 sent: some rows are written. flushed: all rows are written. offsets: the transaction has the offsets
 too. committed: it has ended, and the stores are not written yet.
+outside: a connector uses its origin or its target.
 """
 
 
@@ -49,7 +52,7 @@ class Machine:
 
     def start(self, work: Work) -> SteppedWork:
         """Add background work."""
-        self._background.append(stepped := SteppedWork(work, self.clock))
+        self._background.append(stepped := SteppedWork(work, self))
         return stepped
 
     def run_background(self) -> None:
@@ -63,11 +66,11 @@ class Machine:
 class SteppedWork:
     """A `Background` without a thread."""
 
-    def __init__(self, work: Work, clock: VirtualClock) -> None:
+    def __init__(self, work: Work, machine: Machine) -> None:
         self.due_s = -inf
         self.has_ended = False
         self._work = work
-        self._clock = clock
+        self._machine, self._clock = machine, machine.clock
 
     def step(self) -> None:
         """Run until its next pause."""
@@ -86,6 +89,10 @@ class SteppedWork:
                 self._clock.sleep(0.02)
         return event.is_set()
 
-    def join(self) -> None:
+    def join(self, timeout_s: float | None = None) -> bool:
+        if self._machine.is_dead and isinstance(self._work, Generator):
+            with suppress(Killed):  # A dead process takes no further step.
+                self._work.close()
         while not self.has_ended:
             self.step()
+        return True

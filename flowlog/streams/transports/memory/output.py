@@ -2,40 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.ports import CommitRefusedError, Committed, GiveUp
-from flowlog.streams.runtime.results.outputs import BY_KEY, OutRow, Refused
+from flowlog.streams.ports import BY_KEY, CommitRefusedError, Committed, GiveUp, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
-from .cluster import TRANSACTION_TIMEOUT_S, MemoryCluster
+from .cluster import RECORD_BYTES_MAX, TRANSACTION_TIMEOUT_S, MemoryCluster
 from .log import Transaction
-from .machine import Machine
+from .machine import Killed, Machine
 from .readers import MemoryInput
-
-RECORD_BYTES_MAX: Final = 1_000_000
-"""A producer's default size limit."""
 
 
 class MemoryOutput:
     """See `Output`."""
 
-    def __init__(
-        self,
-        cluster: MemoryCluster,
-        machine: Machine,
-        bytes_max: Mapping[str, int],
-        *,
-        is_transactional: bool,
-    ) -> None:
-        """`bytes_max`: the size limits of the topics that have their own."""
-        self.transactional_id = cluster.new_id("producer") if is_transactional else ""
+    has_met_limit = False
+
+    def __init__(self, cluster: MemoryCluster, machine: Machine, transactional_id: str) -> None:
+        self.transactional_id = transactional_id
         self._cluster = cluster
         self._machine = machine
-        self._bytes_max = bytes_max
-        self._epoch = cluster.fence(self.transactional_id) if is_transactional else 0
+        self._epoch = cluster.fence(self.transactional_id) if transactional_id else 0
         self._transaction: Transaction | None = None
         self._is_broken = False
         """Whether it has noticed that it was fenced."""
@@ -44,7 +32,7 @@ class MemoryOutput:
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
     ) -> Sequence[Refused]:
         transaction = self._begin()
-        accepted, refused = _by_size(topic, rows, self._bytes_max)
+        accepted, refused = _by_size(topic, rows, self._cluster)
         for row in accepted:
             self._cluster.write(topic, row, partition, transaction)
         self._machine.at("sent")
@@ -60,10 +48,11 @@ class MemoryOutput:
         transaction = self._begin()
         if offsets and not member.group.may_commit(member.member):
             raise CommitRefusedError("the group has gone on without this member")
+        group = member.group_id if offsets else ""
         if transaction is None:
-            self._cluster.commit_offsets(member.group_id, offsets)
+            self._cluster.commit_offsets(group, offsets)
         else:
-            transaction.group, transaction.offsets = member.group_id, list(offsets)
+            transaction.group, transaction.offsets = group, list(offsets)
             self._machine.at("offsets")
             self._begin()
             self._end(is_aborted=False)
@@ -95,7 +84,8 @@ class MemoryOutput:
 
     def _begin(self) -> Transaction | None:
         """The open transaction, or a new one. Raises CommitRefusedError if it was fenced."""
-        assert not self._machine.is_dead, "a dead worker writes nothing"
+        if self._machine.is_dead:
+            raise Killed
         if not self.transactional_id:
             return None
         if self._transaction is None:
@@ -121,21 +111,19 @@ class BufferedOutput:
     So the offsets in its topics count only records: no markers, and no aborted rows.
     """
 
+    has_met_limit = False
     transactional_id = ""
     """Without one, tasks send after each batch, so rows keep the order in which they were made."""
 
-    def __init__(
-        self, cluster: MemoryCluster, machine: Machine, bytes_max: Mapping[str, int]
-    ) -> None:
+    def __init__(self, cluster: MemoryCluster, machine: Machine) -> None:
         self._cluster = cluster
         self._machine = machine
-        self._bytes_max = bytes_max
         self._waiting: list[tuple[str, int, Sequence[OutRow]]] = []
 
     def send(
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
     ) -> Sequence[Refused]:
-        accepted, refused = _by_size(topic, rows, self._bytes_max)
+        accepted, refused = _by_size(topic, rows, self._cluster)
         self._waiting.append((topic, partition, accepted))
         return refused
 
@@ -169,12 +157,12 @@ class BufferedOutput:
 
 
 def _by_size(
-    topic: str, rows: Sequence[OutRow], limits: Mapping[str, int]
+    topic: str, rows: Sequence[OutRow], cluster: MemoryCluster
 ) -> tuple[list[OutRow], list[Refused]]:
     """The rows that the topic takes, and those that are too large."""
     accepted: list[OutRow] = []
     refused: list[Refused] = []
-    bytes_max = limits.get(topic, RECORD_BYTES_MAX)
+    bytes_max = int(cluster.settings.get(topic, {}).get("max.message.bytes", RECORD_BYTES_MAX))
     for row in rows:
         size_bytes = len(row[0] or b"") + len(row[1] or b"")
         if size_bytes > bytes_max:

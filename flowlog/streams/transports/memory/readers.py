@@ -14,11 +14,10 @@ from flowlog.streams.ports import (
     OFFSET_UNKNOWN,
     Committed,
     GroupListener,
+    GroupTerms,
     Polled,
     TopicPart,
 )
-from flowlog.streams.runtime.start_offsets import StartOffsets
-from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.kafka.abandoned_commits import ABANDONED_MS
 from flowlog.streams.transports.kafka.group_input import POLL_INTERVAL_MS, RETRY_PAUSE_S
 
@@ -65,6 +64,7 @@ class MemoryReader:
         self._turn = (self._turn + 1) % (len(parts) or 1)
         for part in parts[self._turn :] + parts[: self._turn]:
             log, offset = topics[part[0]][part[1]], self._positions[part]
+            offset = offset if offset <= log.end_offset else 0  # out of range
             self._seen_ends[part], stable_offset = log.end_offset, log.stable_offset
             if offset < stable_offset:
                 messages, offset = log.read(offset, self._machine.fetch_limit(limit))
@@ -91,13 +91,13 @@ class MemoryInput:
         cluster: MemoryCluster,
         machine: Machine,
         settings: ClientSettings,
-        topology: Topology,
+        terms: GroupTerms,
         stop: threading.Event,
     ) -> None:
-        self.group_id = topology.app
-        self.group = cluster.group(topology.app)
+        self.group_id = terms.group
+        self.group = cluster.group(terms.group)
         self.is_incremental, self.assignor = self.group.is_incremental, self.group.assignor
-        self.is_assigned = not topology.source_topics()
+        self.is_assigned = not terms.topics
         self.last_error_s = -inf
         interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self.poll_interval_s = int(interval_ms) / 1000
@@ -105,10 +105,9 @@ class MemoryInput:
         """Partitions whose leader a test has silenced."""
         self._cluster = cluster
         self._machine = machine
-        self._topology = topology
         self._stop = stop
         self._reads_from_start = settings.reads_from_start
-        self._starts = StartOffsets(topology)
+        self._terms = terms
         self._reader = MemoryReader(cluster, machine)
         self._paused: set[TopicPart] = set()
         self._listener: GroupListener | None = None
@@ -168,7 +167,7 @@ class MemoryInput:
 
     def rejoin(self) -> None:
         counts = self._cluster.partition_counts()
-        topics = self._topology.source_topics()
+        topics = self._terms.topics
         self.member.topics = {name: counts[name] for name in topics if name in counts}
         if self.member.topics:
             self.keep_alive()
@@ -184,7 +183,7 @@ class MemoryInput:
                 self.group.leave(self.member)
 
     def _new_member(self) -> Member:
-        member_id, together = self._cluster.new_id("member"), self._topology.topic_sets()
+        member_id, together = self._cluster.new_id("member"), self._terms.together
         return Member(member_id, {}, together, lambda: self._machine.silent_since_s)
 
     def _follow_group(self, listener: GroupListener) -> None:
@@ -204,7 +203,7 @@ class MemoryInput:
             self._assign(listener, new)
 
     def _assign(self, listener: GroupListener, new: list[TopicPart]) -> None:
-        assigned = [*map(self._starts.usable, self._wait_for_committed(listener, new))]
+        assigned = [*map(self._terms.usable, self._wait_for_committed(listener, new))]
         self._machine.at("assigned")
         offsets = {(one.topic, one.partition): one.offset for one in assigned}
         waiting = set(listener.on_assigned(assigned))
@@ -231,5 +230,5 @@ class MemoryInput:
     def _start(self, part: TopicPart, offset: int) -> int:
         if offset >= 0:
             return offset
-        is_first = self._reads_from_start or self._starts.is_from_start(part[0])
+        is_first = self._reads_from_start or part[0] in self._terms.from_start
         return 0 if is_first else self._cluster.log(*part).stable_offset

@@ -30,7 +30,7 @@ from flowlog.streams.errors import KeyMissingError, RecordTooLargeError
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import CommitRefusedError, Committed, MetadataTooLargeError, SendError
 from flowlog.streams.transports.direct.sender import open_sender
-from flowlog.streams.transports.kafka.admin import KafkaView
+from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import API_VERSIONS, BrokerProxy
 from tests.e2e.running_worker import read_committed
@@ -125,7 +125,7 @@ class Site:
         return [message.value() for message in self.messages(topic)]
 
     def committed(self):
-        with closing(KafkaView(self.cluster)) as view:
+        with closing(KafkaAdmin(self.cluster)) as view:
             return [(one.offset, one.metadata) for one in view.commits(self.name, [(self.name, 0)])]
 
     def refuse(self, api_key, error):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from unittest.mock import Mock
 
 import confluent_kafka
@@ -11,14 +12,20 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.connectors import member as connector_member
-from flowlog.streams.runtime.connectors.member import ConnectorMember
+from flowlog.streams.ports import GroupTerms
+from flowlog.streams.runtime.connectors.turn import Seat
+from flowlog.streams.transports.kafka import transport
 from tests.e2e.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
 def _long_wait(monkeypatch):
-    monkeypatch.setattr(connector_member, "LEAVE_WAIT_S", 60.0, raising=False)
+    monkeypatch.setattr(transport, "LEAVE_WAIT_S", 60.0)
+
+
+def seat_of(settings, group, topic):
+    terms = GroupTerms(group, [topic], connector_id="client")
+    return Seat(transport.KafkaTransport(settings).open_input(terms, threading.Event()))
 
 
 def state_of(cluster, group):
@@ -37,31 +44,31 @@ def test_an_assignment_that_waits_is_handled_before_the_close(
 
     class Consumer(confluent_kafka.Consumer):
         def close(self):
-            counts.append(member.rebalance_count)
+            counts.append(seat.rebalance_count)
             super().close()
 
     monkeypatch.setattr(confluent_kafka, "Consumer", Consumer)
     settings = ClientSettings(flowlog_broker.bootstrap, properties={"session.timeout.ms": "300000"})
     topic, cluster = flowlog_topic(), Cluster(settings)
-    member = ConnectorMember(settings, f"{topic}-group", topic, "client")
+    seat = seat_of(settings, f"{topic}-group", topic)
     try:
         wait_until(lambda: state_of(cluster, f"{topic}-group") == "stable", what="assigned")
     finally:
-        member.close()
+        seat.member.close()
     assert counts == [2], "it is assigned and revoked"
-    assert member.rebalance_count == 2
+    assert seat.rebalance_count == 2
     wait_until(lambda: state_of(cluster, f"{topic}-group") == "empty", what="left")
 
 
 @pytest.fixture
 def client(monkeypatch):
-    client = Mock()
+    client = Mock(assignment=list)
     monkeypatch.setattr(confluent_kafka, "Consumer", lambda _: client)
     return client
 
 
 def faked_member():
-    return ConnectorMember(ClientSettings("127.0.0.1:1"), "group", "topic", "client")
+    return seat_of(ClientSettings("127.0.0.1:1"), "group", "topic").member
 
 
 def test_a_join_that_is_under_way_is_waited_for(client):
@@ -84,7 +91,7 @@ def test_a_member_that_the_group_has_dropped_handles_all_its_callbacks(client):
 
 @pytest.mark.parametrize("error", [None, confluent_kafka.KafkaException()])
 def test_a_member_that_cannot_leave_is_closed_all_the_same(client, monkeypatch, error):
-    monkeypatch.setattr(connector_member, "LEAVE_WAIT_S", 0.01)
+    monkeypatch.setattr(transport, "LEAVE_WAIT_S", 0.01)
     client.memberid.return_value, client.unsubscribe.side_effect = "id", error
     faked_member().close()
     client.close.assert_called_once()

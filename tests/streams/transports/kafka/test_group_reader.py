@@ -16,13 +16,16 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
+from flowlog.streams.ports import GroupTerms
 from flowlog.streams.transports.kafka.group_reader import GroupReader
 
 
 def reader(**properties: str) -> GroupReader:
     settings = ClientSettings(bootstrap="127.0.0.1:1", properties=properties)
     protocol: Any = Mock(librdkafka=lambda settings, own: settings.librdkafka(own))
-    return GroupReader(Cluster(settings), protocol, fl.App("app").topology(), threading.Event())
+    return GroupReader(
+        Cluster(settings), protocol, GroupTerms.of(fl.App("app").topology()), threading.Event()
+    )
 
 
 def test_settings_that_the_consumer_refuses_are_named() -> None:

@@ -31,11 +31,14 @@ consumer = module.WatchedConsumer(client)
 CONNECTOR_HANGS = """
 import confluent_kafka
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.connectors.member import ConnectorMember
+from flowlog.streams.ports import GroupTerms
+from flowlog.streams.runtime.connectors.turn import Seat
+from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 confluent_kafka.Consumer = lambda _: client
-member = ConnectorMember(ClientSettings("127.0.0.1:1"), "group", "topic", "client")
-client.consume = lambda *_: client.subscribe.call_args.kwargs["on_assign"](client, [])
+terms = GroupTerms("group", ["topic"], connector_id="client")
+member = Seat(KafkaTransport(ClientSettings("127.0.0.1:1")).open_input(terms, None)).member
+client.poll = lambda *_: client.subscribe.call_args.kwargs["on_assign"](client, [])
 client.assign = hang_with_gil
 member.poll(0.1)
 """

@@ -1,0 +1,262 @@
+"""Reads partitions up to given offsets. It owns the end, the deadline, and lost records.
+
+A range ends at its last offset, whether a record, a marker or a hole is there. If it reaches beyond an
+open transaction, the read waits for that transaction; `stable_ranges` end before the open ones.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, Final, Protocol
+
+from flowlog.base.logs import RARELY
+
+from .errors import TIMED_OUT, ClientError, is_transient
+from .offsets import OffsetRange, Partition
+from .records import ReceivedRecord
+from .settings import ClientSettings
+
+log: Final = logging.getLogger("flowlog.client")
+
+RECORDS_DELETED: Final = "RECORDS_DELETED"
+NO_END: Final = 2**63 - 1
+"""The end of a range that the caller ends, as at a record that it knows to be there."""
+POLL_S: Final = 0.02
+POLL_RECORDS: Final = 5_000
+
+TopicPart = tuple[str, int]
+OnDeleted = Callable[[Partition, OffsetRange], object]
+
+
+@dataclass(slots=True)
+class Polled:
+    """Messages by partition, and the end offsets of the partitions that were read to their end.
+
+    A message has the methods of confluent-kafka's `Message`.
+    """
+
+    batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
+    ends: dict[TopicPart, int] = field(default_factory=dict)
+
+
+class PartitionReader(Protocol):
+    """Reads the committed records of some partitions, outside of any group."""
+
+    def assign(self, offsets: Mapping[TopicPart, int]) -> None:
+        """Read only these partitions, from these offsets."""
+
+    def unassign(self, part: TopicPart) -> None:
+        """Stop reading one of them."""
+
+    def poll(self, timeout_s: float, *, limit: int) -> Polled:
+        """Wait until it has `limit` messages, or the time is over.
+
+        An end is the last stable offset: an open transaction may hide later records.
+        """
+
+    def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
+        """The high watermarks as of each partition's last fetch; sends no request."""
+
+    def close(self) -> None:
+        """Close its connections."""
+
+
+class Clock(Protocol):
+    """The time: the system's, or a simulation's."""
+
+    def now_ms(self) -> int:
+        """Milliseconds since 1970; it may jump."""
+
+    def thread_time_s(self) -> float:
+        """The processor time that the calling thread has used."""
+
+    def monotonic_s(self) -> float:
+        """Seconds since any moment, for timeouts; it never goes back."""
+
+    def sleep(self, duration_s: float) -> None:
+        """Let time pass."""
+
+
+class LogAccess(Protocol):
+    """The offsets and records of a cluster."""
+
+    settings: ClientSettings
+    clock: Clock
+
+    def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
+        """From the first offset to the high watermark."""
+
+    def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
+        """Where a reader of committed records stops."""
+
+    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
+        """`is_strict`: its `poll` raises errors that may pass, instead of logging them."""
+
+
+def stable_ranges(logs: LogAccess, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
+    """All that can be read now without waiting for a transaction."""
+    held, ends = logs.offset_ranges(parts), logs.stable_offsets(parts)
+    return {part: OffsetRange(held[part].start, ends[part]) for part in parts}
+
+
+class ReadBounds:
+    """What is left to read. A caller that fetches by itself, as in whole batches, uses it alone."""
+
+    def __init__(
+        self,
+        ranges: Mapping[Partition, OffsetRange],
+        patience_s: float,
+        on_deleted: OnDeleted | None,
+    ) -> None:
+        """`on_deleted` gets the offsets that are gone. Without it, they are an error."""
+        self.left = {part: one for part, one in ranges.items() if one.record_count > 0}
+        self._patience_s, self._waited_s = patience_s, 0.0
+        self._on_deleted = on_deleted
+
+    def advance(self, part: Partition, next_offset: int) -> None:
+        """All records before this offset have been read."""
+        if (old := self.left.get(part)) and next_offset > old.start:
+            self._waited_s = 0.0
+            self.left[part] = OffsetRange(next_offset, old.end)
+            if next_offset >= old.end:
+                del self.left[part]
+
+    def note_wait(self, duration_s: float, problem: object) -> None:
+        """Raises ClientError, TIMED_OUT, once the waits since the last progress exceed the patience."""
+        self._waited_s += min(duration_s, 1.0)  # The process may have been stopped.
+        if self.left and self._waited_s > self._patience_s:
+            part = min(self.left)
+            message = f"cannot read {part} at offset {self.left[part].start}: {problem}"
+            raise ClientError(message, code=TIMED_OUT)
+
+    def note_loss(self, part: Partition, resumed_offset: int) -> None:
+        """The partition lacks the next offset. Raises RECORDS_DELETED unless the read may skip ahead."""
+        left = self.left[part]
+        if self._on_deleted is None or resumed_offset <= left.start:
+            raise ClientError(
+                f"{part} lost its records at offset {left.start} before they were read",
+                code=RECORDS_DELETED,
+                hint="try again; if its retention deletes them, read only later records",
+            )
+        self._on_deleted(part, OffsetRange(left.start, min(resumed_offset, left.end)))
+        self.advance(part, resumed_offset)
+
+
+class BoundedReader(ReadBounds):
+    """Iterate over it for all messages, or `poll` and `close` it. It connects at the first poll."""
+
+    def __init__(
+        self,
+        logs: LogAccess,
+        ranges: Mapping[Partition, OffsetRange],
+        *,
+        patience_s: float | None = None,
+        on_deleted: OnDeleted | None = None,
+    ) -> None:
+        """`patience_s`: how long it waits without progress; by default the client's timeout."""
+        super().__init__(ranges, patience_s or logs.settings.timeout_s, on_deleted)
+        self._logs = logs
+        self._reader: PartitionReader | None = None
+        self._is_assigned = False
+        self._problem: object = "no response"
+
+    def __iter__(self) -> Iterator[Any]:
+        with closing(self):
+            while self.left:
+                for messages in self.poll().batches.values():
+                    yield from messages
+
+    def poll(self, timeout_s: float = POLL_S, *, limit: int = POLL_RECORDS) -> Polled:
+        """The next messages of the ranges, each partition's in order, and the ends that it has met.
+
+        Raises:
+            ClientError: TIMED_OUT, RECORDS_DELETED, or the cluster's refusal.
+        """
+        clock, before = self._logs.clock, dict(self.left)
+        started_s = clock.monotonic_s()
+        try:
+            polled = self._fetch(timeout_s, limit) if self.left else Polled()
+        except ClientError as error:
+            self._is_assigned = False  # The messages of that poll are lost.
+            if error.code == "OFFSET_OUT_OF_RANGE":  # The log was truncated.
+                raise ClientError(str(error), code=RECORDS_DELETED) from None
+            if not is_transient(error):
+                raise
+            log.warning("%s", error, extra=RARELY)
+            polled, self._problem = Polled(), error
+        if self.left and self.left == before and (self._patience_s < inf or not self._is_assigned):
+            clock.sleep(max(0.0, started_s + timeout_s - clock.monotonic_s()))
+            self.note_wait(clock.monotonic_s() - started_s, self._problem)
+        return polled
+
+    def stop(self, part: Partition) -> None:
+        """Read no more of this partition."""
+        self.left.pop(part, None)
+        if self._reader is not None and self._is_assigned:
+            self._reader.unassign((part.topic, part.number))
+
+    def close(self) -> None:
+        reader, self._reader, self._is_assigned = self._reader, None, False
+        if reader is not None:
+            reader.close()
+
+    def _fetch(self, timeout_s: float, limit: int) -> Polled:
+        reader = self._reader = self._reader or self._logs.open_reader(is_strict=True)
+        if not self._is_assigned:
+            reader.assign({(p.topic, p.number): one.start for p, one in self.left.items()})
+            self._is_assigned = True
+        limit = min(limit, sum(one.record_count for one in self.left.values()))
+        polled, taken = reader.poll(timeout_s, limit=limit), Polled()
+        if self._finds_losses(polled):
+            return taken
+        for part, left in list(self.left.items()):
+            key = part.topic, part.number
+            if messages := polled.batches.get(key):
+                if count := bisect_left(messages, left.end, key=lambda one: one.offset()):
+                    taken.batches[key] = messages[:count]
+                self.advance(part, messages[-1].offset() + 1)
+            if (end := polled.ends.get(key)) is not None:
+                taken.ends[key] = min(end, left.end)
+                self.advance(part, end)
+            if part not in self.left:
+                self.stop(part)
+            elif end is not None and end < reader.seen_ends([key]).get(key, 0):
+                self._problem = f"a transaction is open in {part}; see flowlog txn list"
+        return taken
+
+    def _finds_losses(self, polled: Polled) -> bool:
+        """Readers pass deleted records as they pass markers, so each hole is checked at the leader."""
+        holes = {}
+        for part, left in self.left.items():
+            key = part.topic, part.number
+            hole = _first_hole(left.start, polled.batches.get(key, ()), polled.ends.get(key))
+            if hole is not None and hole < left.end:
+                holes[part] = hole
+        for part, held in (self._logs.offset_ranges(holes) if holes else {}).items():
+            if not held.start <= holes[part] <= held.end:
+                self._is_assigned = False
+                self.note_loss(part, held.start)
+        return not self._is_assigned
+
+
+def read_records(
+    logs: LogAccess, ranges: Mapping[Partition, OffsetRange]
+) -> Iterator[ReceivedRecord]:
+    """Whatever the partitions still have in these ranges."""
+    return map(ReceivedRecord.of, BoundedReader(logs, ranges, on_deleted=lambda *_: None))
+
+
+def _first_hole(offset: int, messages: Sequence[Any], end: int | None) -> int | None:
+    """The first offset from `offset` on that the reader has passed; -1 if it has gone back."""
+    if messages and messages[0].offset() < offset:
+        return -1
+    count = bisect_left(
+        range(len(messages)), True, key=lambda n: messages[n].offset() != offset + n
+    )
+    is_whole = count == len(messages) and end in (None, offset + count)
+    return None if is_whole else offset + count

@@ -1,0 +1,172 @@
+"""`App`: a declared app, and the ways to run it. Each way loads its code when it is used."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from flowlog.base.platforms import naming_platform
+from flowlog.config.sections import DEFAULT_HTTP, NO_HTTP, WorkerSettings
+from flowlog.streams.api.app import DeclaredApp
+from flowlog.streams.topology.resources import Fakes
+
+if TYPE_CHECKING:
+    import threading
+
+    from flowlog.streams.testing import TopologyTestDriver
+
+    from .opening import Connecting
+    from .worker_processes import Workers
+
+
+class App(DeclaredApp):
+    """A stream application. Creating one and decorating functions with it does no I/O.
+
+    Args:
+        name: the consumer group's name, and the prefix of the app's internal topics.
+        on_error: the default policy for all steps: "stop" (default), "skip" or `fl.dlq()`.
+        processing: "exactly_once" (default): readers of committed records see the results of every
+            record once, despite crashes. "at_least_once": results are readable a few ms sooner,
+            but after a crash some records count more than once, in tables too.
+        partitions: the default partition count of new topics; the broker's default if None.
+        version: each version has its own tables; `flowlog app rebuild` computes those of a higher
+            version while the current one runs.
+        max_ahead: a record further ahead of both the clock and its stream does not move time, and
+            is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
+        future_start: whether a stream may begin further ahead of the clock than that.
+        replication_factor: of the topics that the app creates; the broker's default if None.
+        registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
+    """
+
+    @naming_platform()
+    def test(self, *, partitions: int = 1, resources: Fakes | None = None) -> TopologyTestDriver:
+        """Run the app without a broker: synchronous, with a clock that stands still.
+
+        Args:
+            partitions: the partition count of topics that do not specify one.
+            resources: objects that replace resources, by function or name: `{http: fake}`.
+        """
+        from flowlog.streams.testing import TopologyTestDriver
+
+        return TopologyTestDriver(self, partitions=partitions, resources=resources)
+
+    @naming_platform()
+    def run(
+        self,
+        bootstrap: str | None = None,
+        *,
+        state_dir: str | None = None,
+        http: str | None = None,
+        state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
+        stop: threading.Event | None = None,
+    ) -> None:
+        """Run a worker in this process until Ctrl-C or SIGTERM. Beside other code, see `running`.
+
+        What is not given comes from the environment, then from `flowlog.toml`.
+
+        Args:
+            bootstrap: HOST:PORT,...; `FLOWLOG_BOOTSTRAP` or 127.0.0.1:9092 unless given.
+            state_dir: where tables are kept; `flowlog-state` here unless given.
+            http: HOST:PORT to serve queries on, PORT+ for that port or the next free one; off by
+                default. Without it other workers cannot query this one's tables.
+            state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
+                512MB unless given.
+            settings: librdkafka's properties, as for `-X`; also callbacks such as `oauth_cb`.
+            profile: a profile of `flowlog.toml`; `FLOWLOG_PROFILE` unless given.
+            stop: run until this is set instead. Logging and signal handlers are then left alone, as
+                they are in any thread but the main one.
+        """
+        from . import workers
+
+        given = WorkerSettings(state_dir, NO_HTTP if http is None else http, state_memory)
+        worker = workers.new_worker(self, *workers.configure(bootstrap, settings, profile, given))
+        workers.run_until_stopped(worker, stop)
+
+    @naming_platform()
+    def start(
+        self,
+        bootstrap: str | None = None,
+        *,
+        processes: int = 1,
+        state_dir: str | None = None,
+        http: str = DEFAULT_HTTP,
+        state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
+    ) -> Workers:
+        """Run workers in background processes, for example from a notebook.
+
+        Return when they are ready. Tables can be queried from this process until the workers are
+        closed, at the latest on exit. Objects that the app needs from `__main__` are sent to them.
+
+        Args:
+            processes: how many; they share the partitions.
+            bootstrap, state_dir, http, state_memory, settings, profile: as in `run`.
+
+        Raises:
+            ConfigError: the app uses something that cannot be sent to another process.
+            FlowlogError: a worker could not start; the message says why.
+        """
+        from .worker_processes import Workers
+        from .workers import configure
+
+        given = WorkerSettings(state_dir, http, state_memory)
+        return Workers(self, *configure(bootstrap, settings, profile, given), processes=processes)
+
+    @naming_platform()
+    def connect(
+        self,
+        bootstrap: str | None = None,
+        *,
+        settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
+    ) -> Connecting:
+        """Use the app's topics and tables from a program that runs no worker.
+
+        Inside `async with app.connect():`, use `send`, `subscribe`, `get`, `changes` and `caught_up`.
+        `with app.connect() as client:` gives their blocking twins. Entering creates the declared
+        topics that are missing. Leaving waits for the records that are being sent.
+
+        Args:
+            bootstrap, settings, profile: as in `run`.
+        """
+        from .opening import Connecting
+
+        return Connecting(self, bootstrap, settings, profile)
+
+    @naming_platform()
+    def running(
+        self,
+        bootstrap: str | None = None,
+        *,
+        state_dir: str | None = None,
+        http: str | None = DEFAULT_HTTP,
+        state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
+    ) -> Connecting:
+        """Like `connect`, with a worker in a thread of this process. The block starts when it is ready.
+
+        If the worker fails, calls raise WORKER_FAILED, an `async with` block is cancelled, and
+        leaving the block raises the worker's error.
+
+        Args:
+            bootstrap, state_dir, http, state_memory, settings, profile: as in `run`.
+        """
+        from .opening import Connecting
+
+        return Connecting(
+            self, bootstrap, settings, profile, WorkerSettings(state_dir, http, state_memory)
+        )
+
+    def lifespan(self, api: object = None) -> Connecting:
+        """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`.
+
+        If the worker fails, the process gets SIGTERM, provided that its server handles that signal.
+        """
+        from .opening import Connecting
+
+        worker = WorkerSettings(None, DEFAULT_HTTP, None)
+        return Connecting(self, None, None, None, worker, ends_server=True)

@@ -1,0 +1,67 @@
+"""Makes a worker from the user's settings, with the console on its HTTP port."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from flowlog.base.logs import configure_logging
+from flowlog.base.own_process import stop_event
+from flowlog.client.resolving import resolve_settings
+from flowlog.client.settings import ClientSettings
+from flowlog.config.file import load_config
+from flowlog.config.sections import WorkerSettings, worker_settings
+from flowlog.console.mount import MountedConsole, chosen_mode
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.serving.http_server import Pages
+from flowlog.streams.runtime.worker import Worker
+
+
+def configure(
+    bootstrap: str | None,
+    properties: Mapping[str, Any] | None,
+    profile: str | None,
+    given: WorkerSettings,
+) -> tuple[ClientSettings, WorkerSettings]:
+    """The arguments of `App.run`, completed from the environment and from `flowlog.toml`."""
+    file = load_config(profile=profile)
+    return resolve_settings(bootstrap, properties, file=file), worker_settings(file, given)
+
+
+def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) -> Worker:
+    """A worker with resolved settings."""
+    if own.http is not None:
+        chosen_mode()  # A wrong mode is refused before a port is opened.
+    return Worker(
+        app,
+        bootstrap=settings.bootstrap,
+        client_config=settings.properties,
+        state_dir=None if own.state_dir is None else Path(own.state_dir),
+        http=own.http,
+        standbys=own.standbys,
+        state_memory=own.state_memory,
+        access=settings.http,
+        transport=own.transport,
+        open_pages=_console,
+    )
+
+
+def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:
+    """See `App.run`. Logging and signals are set up only if the worker is the whole program."""
+    if stop is not None or threading.current_thread() is not threading.main_thread():
+        worker.run(stop or threading.Event(), owns_process=False)
+        return
+    if not logging.getLogger().handlers:
+        configure_logging(logging.INFO, form="%(asctime)s %(levelname)s %(message)s")
+    with stop_event() as stop:
+        worker.run(stop)
+
+
+def _console(settings: ClientSettings, host: str, address: str) -> Pages | None:
+    mode = chosen_mode()
+    return (
+        None if mode == "off" else MountedConsole(settings, mode=mode, host=host, workers=[address])
+    )

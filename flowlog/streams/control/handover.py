@@ -1,0 +1,162 @@
+"""Decides from the progress of two versions when a rebuild may take its next step."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.operators.command_records import AggregateTopics
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.stored.versions import Step, Versions
+from flowlog.streams.topology.topology import Topology
+
+
+@dataclass(frozen=True, slots=True)
+class VersionProgress:
+    """A version's progress, by partition.
+
+    offsets: the committed offsets of its assigned partitions; empty during a rebalance.
+    finished: see `TaskPosition.finished`.
+    times: the stream time of the task that reads each partition.
+    ends: the end offsets, fetched after the committed offsets.
+    own: the topics that its workers write for themselves: repartition topics, events, outcomes.
+    commands: the topics that a version being built does not read.
+    """
+
+    offsets: Mapping[Partition, int] = field(default_factory=dict)
+    finished: Mapping[Partition, int] = field(default_factory=dict)
+    times: Mapping[Partition, int] = field(default_factory=dict)
+    ends: Mapping[Partition, int] = field(default_factory=dict)
+    own: frozenset[str] = frozenset()
+    commands: frozenset[str] = frozenset()
+
+    def has_read(self, goal: Mapping[Partition, int]) -> bool:
+        """Whether these offsets are reached."""
+        return bool(self.offsets) and self.behind(goal) == 0
+
+    def behind(self, goal: Mapping[Partition, int]) -> int:
+        """How many records are left up to these offsets, at most."""
+        return sum(max(0, end - self.offsets.get(part, 0)) for part, end in goal.items())
+
+    def has_finished(self, number: int) -> bool:
+        """Whether all work begun before this version log entry is finished."""
+        own_ends = {part: end for part, end in self.ends.items() if part.topic in self.own}
+        return self.has_read(own_ends) and all(
+            self.finished.get(part) == number for part in self.offsets
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ProgressPair:
+    """A snapshot of both versions' progress."""
+
+    live: VersionProgress
+    new: VersionProgress
+
+    def shared(self, followed: tuple[str, ...]) -> dict[Partition, int]:
+        """The live version's offsets in the topics that both versions read."""
+        return {part: at for part, at in self.live.offsets.items() if part.topic in followed}
+
+    def goal(self, followed: tuple[str, ...]) -> dict[Partition, int]:
+        """How far the new version may read."""
+        ends = {part: end for part, end in self.new.ends.items() if part.topic not in followed}
+        goal = ends | self.shared(followed)
+        return {part: at for part, at in goal.items() if part.topic not in self.new.commands}
+
+    def is_level(self, number: int, followed: tuple[str, ...]) -> bool:
+        """Whether both have finished at the same offsets."""
+        return (
+            self.live.has_finished(number)
+            and self.new.has_finished(number)
+            and self.new.has_read(self.shared(followed))
+        )
+
+    def disagreeing(self, timed: Mapping[str, str]) -> list[str]:
+        """Topics whose readers in the two versions do not have the same stream time.
+
+        `timed`: see `timed_topics`.
+        """
+        pairs = [
+            (part, Partition(timed[part.topic], part.number))
+            for part in self.new.offsets
+            if part.topic in timed
+        ]
+        return sorted(
+            {
+                new.topic
+                for new, live in pairs
+                if live in self.live.times and self.live.times[live] != self.new.times.get(new)
+            }
+        )
+
+
+def next_step(
+    versions: Versions, before: ProgressPair, now: ProgressPair, timed: Mapping[str, str]
+) -> Step | None:
+    """The step that can be taken; None: not yet. "" is the last: the new version is live.
+
+    Args:
+        before: a recent snapshot; records that arrived since do not count as backlog.
+        timed: see `timed_topics`.
+    """
+    if versions.step == "building":
+        goal = before.goal(versions.followed)
+        if goal and now.new.has_read(goal) and now.live.has_read(before.live.ends):
+            return "stopping"
+    elif versions.step == "stopping":
+        if now.live.has_finished(versions.number):
+            return "handover"
+    elif now.is_level(versions.number, versions.followed) and not now.disagreeing(timed):
+        return ""
+    return None
+
+
+def timed_topics(topology: Topology, live: str) -> dict[str, str]:
+    """Map inputs of tasks that close windows or expire keys to their live version's names.
+
+    Both versions must have closed the same windows and expired the same keys before handover.
+    """
+    own = {topic.name for topic in topology.internal_topics}
+    return {
+        source.topic.name: live + source.topic.name.removeprefix(topology.app)
+        if source.topic.name in own
+        else source.topic.name
+        for sub_topology in topology.sub_topologies
+        for source in sub_topology.sources
+        if any(node.depends_on_time for node in sub_topology.stores)
+    }
+
+
+def progress_of(
+    admin: Admin, group: str, aggregates: Sequence[AggregateTopics] = ()
+) -> VersionProgress:
+    """Fetch a group's progress from the cluster.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    found = admin.describe_group(group)
+    if found is None or found.state != "stable":
+        return VersionProgress()
+    offsets = {part: 0 for member in found.members for part in member.partitions}
+    finished: dict[Partition, int] = {}
+    times: dict[Partition, int] = {}
+    own = {topic for one in aggregates for topic in (one.events, one.outcomes)}
+    for entry in admin.commits(group):
+        part = Partition(entry.topic, entry.partition)
+        position = decode_position(entry.metadata)
+        if part in offsets and position is not None:
+            offsets[part] = entry.offset
+            finished[part] = position.finished
+            times[part] = position.stream_time_ms
+            own.update(position.sent)
+    return VersionProgress(
+        offsets,
+        finished,
+        times,
+        admin.end_offsets(offsets),
+        frozenset(own),
+        frozenset(one.commands for one in aggregates),
+    )

@@ -1,0 +1,66 @@
+"""The control logs of an app's versions, of its definitions, and of its dead letters' replays."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from flowlog.streams.dead_letters import Entry, ReplayLog
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.versions import Versions
+from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.names import definition_topic, replay_topic
+
+from .control_log import ControlLog
+
+
+class VersionLog(ControlLog[Versions]):
+    """`stored.versions` says what its entries mean."""
+
+    def __init__(self, admin: Admin, app: str) -> None:
+        """`app`: the name without a version."""
+        super().__init__(admin, f"{app}.versions", Versions)
+        self.versions = Versions()
+
+    def take(self, offset: int, entry: Versions) -> None:
+        self.versions = self.versions.take(entry)
+
+    def refresh(self) -> Versions:
+        return self.read().versions
+
+    def propose(self, entry: Versions) -> bool:
+        """Append an entry; return whether it took effect."""
+        self.append(entry)
+        return self.refresh() == entry
+
+
+class LetterLog(ControlLog[Entry]):
+    """`dead_letters` says what its entries mean."""
+
+    def __init__(self, admin: Admin, app: str) -> None:
+        super().__init__(admin, replay_topic(app), Entry, msgspec.msgpack)
+        self.replays = ReplayLog()
+
+    def take(self, offset: int, entry: Entry) -> None:
+        self.replays.take(offset, entry)
+
+    def forget(self) -> None:
+        self.replays = ReplayLog()
+
+
+def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
+    """Oldest first; see `topology.definition`."""
+    entries = ControlLog(admin, definition_topic(app), Definition).read().entries
+    return tuple(one for one in entries if one.id)
+
+
+def record_definition(
+    admin: Admin, app: str, definition: Definition, known: Sequence[Definition]
+) -> None:
+    """Make it the log's last entry. Call it before a commit names it.
+
+    `known`: the log as it was just read. Workers that start together may each append the same entry.
+    """
+    if definition.id and not (known and known[-1].id == definition.id):
+        ControlLog(admin, definition_topic(app), Definition).append(definition)

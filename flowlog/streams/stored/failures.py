@@ -1,0 +1,46 @@
+"""A version's failure topic: the failures that are in no dead-letter topic. Rebuilds compare them.
+
+Its records have the headers of dead letters. That of a skipped record has only `step`, `exception` and
+`record`, a digest. While a version is being built, its dead letters go there whole, with `destination`.
+See docs/decisions/0101-new-failures-stop-a-rebuild.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Any, Final
+
+from flowlog.streams.dead_letters import PREFIX, Letter
+from flowlog.streams.operators.command_records import VERSION
+from flowlog.streams.records import Headers
+
+DESTINATION: Final = PREFIX + "destination"
+
+
+def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | None) -> Headers:
+    """The headers that note a skipped record. `row` stands in where there is no message."""
+    if message is None:
+        digest = _digest(None, row[0], row[2], ()) if row else ""
+    else:
+        origin = message.topic(), message.partition(), message.offset()
+        digest = _digest(origin, message.key(), message.timestamp()[1], message.headers() or ())
+    fields = {"step": step, "exception": type(error).__qualname__, "record": digest}
+    return [(PREFIX + name, text.encode()) for name, text in fields.items()]
+
+
+def record_of(failure: Letter) -> str:
+    """Names the record of a dead letter or a note, alike in all versions of an app."""
+    time_ms = failure.field("timestamp") or failure.record.timestamp_ms
+    return failure.field("record") or _digest(failure.origin, failure.key, time_ms, failure.headers)
+
+
+def _digest(
+    origin: tuple[str, int, int] | None, key: bytes | None, time_ms: int | str, headers: Headers
+) -> str:
+    identity: object = origin
+    if version := dict(headers).get(VERSION):  # A new event has its command's offset.
+        identity = key, version
+    elif origin is None or origin[0].endswith("-repartition"):  # Each version has its own.
+        identity = key, str(time_ms)
+    return blake2b(ascii(identity).encode(), digest_size=12).hexdigest()

@@ -1,0 +1,39 @@
+"""`flowlog app reset` and `rebuild` as the command line runs them, for `WorkerSimulation.command`."""
+
+from contextlib import contextmanager
+
+from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.reset import FROM_START, apply_reset, plan_reset, survey_reset
+
+
+def reset(app, *, has_code=True, begin=FROM_START, own_topics=None):
+    def run(admin):
+        topology = app.topology()
+        facts = survey_reset(admin, topology.app, topology if has_code else None, begin)
+        return apply_reset(admin, plan_reset(facts, own_topics))
+
+    return run
+
+
+def rebuild(simulation, app, *, workers=1, **options):
+    """The new version's workers are machines of the simulation, so they outlive the command."""
+
+    def run(admin):
+        @contextmanager
+        def worker():
+            simulation.add_version(app)
+            simulation.start_workers(workers)
+            yield admin.clock.sleep
+
+        command = Rebuild(admin, app.topology(), None, simulation.note, **options)
+        if command.has_switched():
+            command.clean_up()
+            return
+        with command.apply(command.plan(), worker):
+            pass
+
+    return run
+
+
+def abort(simulation, app):
+    return lambda admin: Rebuild(admin, app.topology(), None, simulation.note).abort()

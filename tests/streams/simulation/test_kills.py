@@ -1,0 +1,150 @@
+"""The real reset, rebuild and connector loops, killed at each of their steps."""
+
+from itertools import count
+from typing import get_args
+
+import pytest
+
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.errors import StateError
+from flowlog.streams.transports.memory.machine import Killed, Point
+from tests.streams.simulation import commands
+from tests.streams.simulation.shop import Shop
+
+SEEDS = [
+    pytest.param(0, marks=pytest.mark.thorough),
+    *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12)),
+]
+
+
+def step_count(story):
+    """Run the story with a death at its first step, its second and so on, until none is left."""
+    return next(step for step in count(1) if not story(step)) - 1
+
+
+def dies(shop, command, step):
+    try:
+        shop.run(command, dies_after=step)
+    except Killed:
+        return True
+    return False
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_connectors_move_each_row_once_wherever_their_worker_dies(seed):
+    struck = set()
+
+    def story(step):
+        with Shop(seed, failing={2}) as shop:
+            points = []
+            shop.simulation.dies_at = lambda point: points.append(point) or len(points) == step
+            shop.sell(5)
+            shop.settle(1 + seed % 2)
+            shop.check_ledger(without={2})
+            assert dict(shop.totals.rows) == shop.check_totals("shop", without={2})
+            struck.update(points[step - 1 : step])
+            return len(points) >= step
+
+    assert step_count(story) > 50
+    assert struck == set(get_args(Point))
+
+
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 300))]
+)
+def test_connectors_and_a_rebuild_move_each_row_once_despite_random_faults(seed):
+    with Shop(seed, failing={2, 33}) as shop:
+        simulation = shop.simulation
+        simulation.start_workers(2)
+        shop.sell(30, within_s=10)
+        simulation.disturb(10, fault_count=6)
+        shop.settle()
+        simulation.run_for(60 * (seed % 4 == 3))  # Sinks and tasks trim their topics.
+        rebuild = simulation.command(commands.rebuild(simulation, shop.version(2)))
+        simulation.run_for(0.5)
+        shop.sell(20, within_s=8)
+        simulation.disturb(8, fault_count=3)
+        simulation.finish(rebuild)
+        shop.settle()
+        shop.check_ledger(without={2, 33})
+        assert dict(shop.totals.rows) == shop.check_totals("shop.v2", without={2, 33})
+
+
+@pytest.mark.parametrize("has_code", [True, False])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_after_a_killed_reset_no_record_counts_twice(seed, has_code):
+    def story(step):
+        with Shop(seed, failing={2, 5}) as shop:
+            simulation, reset = shop.simulation, commands.reset(shop.app, has_code=has_code)
+            shop.sell(8)
+            shop.settle(2)
+            simulation.stop_workers()
+            simulation.run_for(5)
+            shop.failing[1] = {5}
+            has_died = dies(shop, reset, step)
+            simulation.start_workers(1)
+            simulation.run_for(3)
+            if simulation.fault_counts["meets a reset"]:  # Its hint says to run the reset again.
+                shop.run(reset)
+            shop.settle()
+            assert [one.value for one in shop.open_letters("shop")] == [b"5"]
+            shop.failing[1] = set()
+            shop.letters.replay(shop.open_letters("shop"), 30)
+            shop.settle()
+            assert dict(shop.totals.rows) == shop.check_totals("shop")
+            return has_died
+
+    assert step_count(story) >= 10
+
+
+@pytest.mark.parametrize("remedy", ["again", "abort"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_after_a_killed_rebuild_each_result_and_letter_is_written_once(seed, remedy):
+    def story(step):
+        with Shop(seed, failing={2}) as shop:
+            simulation, new = shop.simulation, shop.version(2)
+            rebuild = commands.rebuild(simulation, new, accepts_failures=True)
+            shop.failing[2] |= {3, 4}
+            shop.sell(6)
+            shop.settle(2)
+            shop.sell(10, within_s=8)
+            has_died = dies(shop, rebuild, step)
+            simulation.stop_workers(new)
+            versions = VersionLog(simulation.admin, "shop").refresh()
+            if remedy == "abort" and versions.live == 1:
+                shop.run(commands.abort(simulation, new))
+                simulation.settle()
+                assert shop.own_topics() == {"shop"}
+                shop.check_totals("shop", without={2})
+            else:
+                if versions.live == 1 or versions.replaced:
+                    shop.run(rebuild)
+                shop.settle()
+                assert shop.own_topics() == {"shop.v2"}
+                assert sorted(one.value for one in shop.open_letters("shop.v2")) == [b"3", b"4"]
+                shop.check_totals("shop.v2", without={2, 3, 4})
+            shop.check_ledger(without={2})
+            return has_died
+
+    assert step_count(story) >= 12
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_rebuild_that_is_killed_while_it_gives_up_can_be_aborted(seed):
+    def story(step):
+        with Shop(seed) as shop:
+            simulation, new = shop.simulation, shop.version(2)
+            shop.failing[2] = {1}
+            shop.sell(4)
+            shop.settle()
+            with pytest.raises((Killed, StateError)) as caught:
+                shop.run(commands.rebuild(simulation, new), dies_after=step)
+            shop.run(commands.abort(simulation, new))
+            shop.sell(2)
+            simulation.settle()
+            assert shop.own_topics() == {"shop"}
+            shop.check_totals("shop")
+            shop.check_ledger()
+            return caught.type is Killed
+
+    assert step_count(story) >= 10

@@ -1,0 +1,163 @@
+"""A rebuild does not switch if records fail in the new version that did not fail in the live one."""
+
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+
+import pytest
+
+import flowlog as fl
+from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.errors import StateError
+from flowlog.streams.topology.names import failure_topic
+from flowlog.testing.workers import Faults, WorkerSimulation
+from tests.streams.simulation import commands
+from tests.streams.simulation.shop import Shop
+
+POLICIES = pytest.mark.parametrize("on_error", [fl.dlq(), "skip"], ids=["dlq", "skip"])
+
+
+def rebuild(simulation, app, **options):
+    simulation.finish(simulation.command(commands.rebuild(simulation, app, **options)))
+    simulation.settle()
+
+
+@POLICIES
+def test_as_many_failures_of_other_records_keep_the_old_version(on_error):
+    with Shop(0, on_error=on_error, failing={1, 2, 3}) as shop:
+        shop.sell(6)
+        shop.settle()
+        shop.failing[2] = {3, 4, 5}
+        with pytest.raises(StateError, match=r"in shop: 2 in checked \(ValueError") as caught:
+            rebuild(shop.simulation, shop.version(2), workers=2)
+        assert caught.value.code == "REBUILD_FAILURES"
+        shop.sell(2)
+        shop.settle()
+        shop.check_totals("shop", without={1, 2, 3})
+        assert (shop.own_topics(), shop.open_letters("shop.v2")) == ({"shop"}, [])
+
+
+@POLICIES
+def test_a_record_that_always_failed_is_no_new_failure_in_any_later_version(on_error):
+    with Shop(0, on_error=on_error, failing={2}) as shop:
+        shop.failing[1].add(3)
+        shop.sell(4)
+        shop.settle()
+        for version in 2, 3:
+            rebuild(shop.simulation, shop.version(version))
+        shop.check_totals("shop.v3", without={2})
+
+
+def test_an_accepted_failure_can_be_replayed_and_is_new_if_it_then_fails_again():
+    with Shop(0) as shop:
+        shop.sell(4)
+        shop.settle()
+        shop.failing[2], shop.failing[3] = {3}, {3}
+        rebuild(shop.simulation, shop.version(2), accepts_failures=True)
+        shop.check_totals("shop.v2", without={3})
+        shop.failing[2].clear()
+        shop.letters.replay(shop.open_letters("shop.v2"), 30)
+        shop.settle()
+        shop.check_totals("shop.v2")
+        with pytest.raises(StateError, match="1 in checked"):
+            rebuild(shop.simulation, shop.version(3))
+
+
+@contextmanager
+def having_read(app, topic, value):
+    with closing(WorkerSimulation(app, 0, faults=Faults(slows_workers=False))) as simulation:
+        simulation.start_workers(1)
+        for number in range(10):
+            row = b"k%d" % (number % 3), value, 1_700_000_000_000 + 500 * number, None, None
+            simulation.write(topic, row)
+            simulation.settle(0.25)
+        yield simulation
+
+
+@dataclass
+class Order:
+    cents: int
+
+
+@dataclass
+class TaxedOrder:
+    cents: int
+    tax: int
+
+
+def fail(value: object) -> int:
+    raise ValueError("no")
+
+
+def test_a_new_required_field_stops_the_switch():
+    def counting(version, kind):
+        app = fl.App("shop", version=version, on_error=fl.dlq())
+        app.topic("orders", value=kind).filter(bool, name="some").count(name="counts")
+        return app
+
+    with having_read(counting(1, Order), "orders", b'{"cents":1}') as simulation:
+        with pytest.raises(StateError, match=r"10 in \w+ .*missing required field `tax`"):
+            rebuild(simulation, counting(2, TaxedOrder))
+        assert VersionLog(simulation.admin, "shop").refresh().live == 1
+
+
+@POLICIES
+@pytest.mark.parametrize("place", ["repartition", "table", "window", "renamed", "other branch"])
+def test_an_earlier_failure_is_recognized_wherever_it_is(place, on_error):
+    def failing(version):
+        app = fl.App("shop", version=version, on_error=on_error, partitions=2)
+        source = app.topic("orders", value=Order)
+        if place == "repartition":
+
+            @app.table(source.repartition(name="moved"))
+            def totals(total: int, order: Order) -> int:
+                return fail(order)
+
+        elif place in ("table", "window"):
+            options = {"window": fl.tumbling(1_000)} if place == "window" else {}
+            app.stream(source.count(name="counts", **options))(fail)
+        else:
+            app.stream(source, name=f"step{version}")(fail)
+        if place == "other branch":
+            source.filter(bool, name=f"step{3 - version}").to("out")
+        return app
+
+    with having_read(failing(1), "orders", b'{"cents":1}') as simulation:
+        if place == "other branch":
+            with pytest.raises(StateError, match="10 in step2"):
+                rebuild(simulation, failing(2))
+        else:
+            rebuild(simulation, failing(2))
+            assert simulation.cluster.read(failure_topic("shop.v2"))
+
+
+def test_a_rebuild_waits_for_the_letters_that_owe_commands():
+    def bank(version):
+        app = fl.App("shop", version=version, on_error=fl.dlq())
+        sums = app.aggregate("sums", state=int)
+
+        @sums.command
+        def add(total: int, command: Order) -> TaxedOrder:
+            return TaxedOrder(command.cents, 0)
+
+        @sums.event
+        def added(total: int, event: TaxedOrder) -> int:
+            return total + event.cents
+
+        @app.stream(app.topic("orders", value=Order))
+        def send(order: Order, ctx: fl.Ctx) -> None:
+            ctx.execute(sums, ctx.key, order)
+
+        @app.stream(sums.events)
+        def manager(event: TaxedOrder, ctx: fl.Ctx, state: fl.State[int]) -> None:
+            ctx.execute(sums, "other", Order(fail(event)))
+
+        return app
+
+    with having_read(bank(1), "orders", b'{"cents":1}') as simulation:
+        with pytest.raises(StateError, match="manager failed on events that may lead to commands"):
+            rebuild(simulation, bank(2))
+        letters = AppLetters(simulation.admin, "shop", None)
+        letters.ask(letters.read(), "dropped")
+        rebuild(simulation, bank(2))
+        assert len(simulation.cluster.read(failure_topic("shop.v2"))) == 10
