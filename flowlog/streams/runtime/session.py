@@ -24,7 +24,9 @@ from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.pace import OneByOne
+from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.state.budget import StateMemory
 
@@ -137,22 +139,21 @@ class Session:
         runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
         runner.open(topology, links.stop)
         restorer = stack.enter_context(closing(Restorer(transport, links.admin)))
-        tasks = self.tasks = TaskSet(
+        topics, settings = links.topics, transport.settings
+        around = Surroundings(
             topology,
-            options.open_store,
-            restorer,
+            topics.counts,
+            topics.ids,
             runner,
             self.global_rows,
-            partition_counts=links.topics.counts,
-            topic_ids=links.topics.ids,
-            cluster_id=links.topics.cluster_id,
-            wall_clock=clock.now_ms,
-            reads_from_start=transport.settings.reads_from_start,
-            cluster_option=transport.settings.option,
-            memory=options.memory,
-            pulse=pulse,
-            find_definition=links.topics.find_definition,
-            counters=options.counters,
+            clock.now_ms,
+            options.memory,
+            pulse,
+            options.counters,
+        )
+        check = StateCheck(around, topics.find_definition, topics.cluster_id, settings.option)
+        tasks = self.tasks = TaskSet(
+            around, options.open_store, restorer, check, reads_from_start=settings.reads_from_start
         )
         stack.callback(tasks.drop)
         runner.share_of = partial(share_of, topology, links.topics.counts, tasks.running)

@@ -12,10 +12,11 @@ from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.timers import source_message
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.budget import USUAL_ROW_BYTES
 from flowlog.streams.topology.nodes import Node, OperatorNode, StepContext
 
-from .pulse import Pulse
 from .stages import Late, OperatorStage, delayed_ms
+from .surroundings import Surroundings
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline
@@ -27,13 +28,9 @@ class OperatorStages:
     def __init__(
         self,
         pipeline: Pipeline,
-        app: str,
+        around: Surroundings,
         follow: Callable[[Node, Sequence[Any]], None],
-        *,
         drops: Drops,
-        cache_entries: int,
-        pulse: Pulse,
-        wall_clock: Callable[[], int],
         expects_records: Callable[[], bool],
     ) -> None:
         """`follow` runs the steps after a node over its results."""
@@ -46,11 +43,11 @@ class OperatorStages:
         self._built: dict[Node, OperatorStage] = {}
         self._context = partial(
             StepContext,
-            app=app,
+            app=around.topology.app,
             partition=pipeline.id.partition,
-            cache_entries=cache_entries,
-            pulse=pulse,
-            wall_clock=wall_clock,
+            cache_entries=around.memory.rows(USUAL_ROW_BYTES),
+            pulse=around.pulse,
+            wall_clock=around.wall_clock,
             expects_records=expects_records,
             partition_of=pipeline.writer.partition_of,
             stores=pipeline.stores,

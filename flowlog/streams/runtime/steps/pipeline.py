@@ -13,25 +13,23 @@ from flowlog.streams.context import Ctx
 from flowlog.streams.operators.cron_clock import CronClock
 from flowlog.streams.operators.frame_step import FrameStep
 from flowlog.streams.runtime.calls.call_pool import CallPool
-from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.results.counters import Counters, Tally, TaskCounts
+from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .async_stage import AsyncStage
 from .building import OperatorStages
 from .frame_ways import FrameWay, reads_alone, writers_of
-from .pulse import Pulse
 from .stages import OperatorStage, TaskStage
 from .step_writer import StepWriter
+from .surroundings import Surroundings
 from .task_calls import TaskCalls
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -51,22 +49,16 @@ class Pipeline:
 
     def __init__(
         self,
-        topology: Topology,
+        around: Surroundings,
         sub_topology: SubTopology,
         partition: int,
         *,
         stores: Mapping[str, Store],
         stream_time_ms: int,
-        partition_counts: Mapping[str, int],
-        runner: CallPool,
-        global_rows: GlobalRows,
-        wall_clock: Callable[[], int],
-        memory: StateMemory,
-        pulse: Pulse,
         expects_records: Callable[[], bool],
-        counters: Counters,
     ) -> None:
         """`expects_records`: whether records in flight may still need a table's current rows."""
+        self._around, topology, runner = around, around.topology, around.pool
         self.sub_topology = sub_topology
         self.id = TaskId(sub_topology.number, partition)
         self.stores = stores
@@ -74,31 +66,18 @@ class Pipeline:
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
-        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally, partition)
+        self.writer = StepWriter(
+            topology, sub_topology, around.partition_counts, self.tally, partition
+        )
         self.outputs = self.writer.outputs
         self.pool = runner
         self._ids = self.writer.inputs.ids
-        self._counters = counters
         self._drops = Drops(self.tally)
-        self._memory = memory
-        self._pulse = pulse
-        self._wall_clock = wall_clock
-        self._topology = topology
-        self._global_rows = global_rows
         self._written_changelogs: set[str] = set()
         self._flushed: dict[str, Flushed] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
-        self._operators = OperatorStages(
-            self,
-            topology.app,
-            self._follow,
-            drops=self._drops,
-            cache_entries=memory.rows(USUAL_ROW_BYTES),
-            pulse=pulse,
-            wall_clock=wall_clock,
-            expects_records=expects_records,
-        )
+        self._operators = OperatorStages(self, around, self._follow, self._drops, expects_records)
         self._stages: dict[Node, TaskStage] = {
             stage.node: self._async_stage(stage.node, runner)
             if isinstance(stage.node, MapNode)
@@ -108,7 +87,7 @@ class Pipeline:
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
-        self.calls = TaskCalls(topology, sub_topology, async_stages, runner, pulse)
+        self.calls = TaskCalls(topology, sub_topology, async_stages, runner, around.pulse)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
         self._after_turn = [stage for one, stage in stages if one.node not in self.calls.held]
         self._flush_at: int | None = None
@@ -227,7 +206,7 @@ class Pipeline:
     @property
     def counts(self) -> TaskCounts:
         """What the task has committed in this worker."""
-        return self._counters.snapshot().get(self.id, TaskCounts())
+        return self._around.counters.snapshot().get(self.id, TaskCounts())
 
     def dirty_count(self) -> int:
         """How many keys wait for the next commit."""
@@ -272,8 +251,8 @@ class Pipeline:
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
-            stage.written(self._memory)
-        self._counters.commit(self.id, self.tally)
+            stage.written(self._around.memory)
+        self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
         if self.writer.traces is not None:
@@ -289,14 +268,14 @@ class Pipeline:
         position = structs.replace(
             self.stores[store].position(),
             changelog_offset=end_offset,
-            current_ms=self._wall_clock(),
+            current_ms=self._around.wall_clock(),
         )
         self.stores[store].write((), position)
 
     def changelog_of(self, store: str) -> str:
         """The changelog topic of one of its stores."""
         node = next(node for node in self.sub_topology.stores if node.name == store)
-        return self._topology.changelog_of(node)
+        return self._around.topology.changelog_of(node)
 
     # Wiring
 
@@ -310,7 +289,7 @@ class Pipeline:
 
     def _ids_of(self, step: Node) -> RecordIds:
         if step not in self._ids:
-            self._ids[step] = RecordIds(self._topology.app, step)
+            self._ids[step] = RecordIds(self._around.topology.app, step)
         return self._ids[step]
 
     def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
@@ -319,7 +298,7 @@ class Pipeline:
             node,
             self.id,
             runner,
-            self._pulse,
+            self._around.pulse,
             ids=self._ids_of(node),
             prepare_send=send,
             fail=self.writer.on_failure(node),
@@ -344,7 +323,7 @@ class Pipeline:
         bound = segment
         arguments = {**bound.constants, **time_arguments(bound, topic)}
         arguments["fail"] = self.writer.on_segment_failure(bound, origin)
-        arguments["pulse"] = self._pulse
+        arguments["pulse"] = self._around.pulse
         arguments["dropped"] = self._drops.without_value
         arguments["keyless"] = self._drops.without_key
         for parameter, written in bound.sinks.items():
@@ -353,7 +332,7 @@ class Pipeline:
             arguments[parameter] = self._stages[node].inputs[side].append
         for parameter, table in bound.lookups.items():
             if isinstance(table, GlobalTableNode):
-                arguments[parameter] = self._global_rows.reader_of(table)
+                arguments[parameter] = self._around.global_rows.reader_of(table)
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, step in bound.counts.items():

@@ -18,6 +18,7 @@ from flowlog.client.topics import ids_differ, known_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import offsets_moved, replaced
+from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
@@ -28,7 +29,7 @@ from flowlog.streams.topology.nodes import (
     UserStateNode,
 )
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
-from flowlog.streams.topology.topology import TaskId, Topology
+from flowlog.streams.topology.topology import TaskId
 
 from .first_stores import adopt_first_store
 
@@ -71,18 +72,14 @@ class StateCheck:
 
     def __init__(
         self,
-        topology: Topology,
-        topic_ids: Mapping[str, str],
-        wall_clock: Callable[[], int],
-        cluster_option: str,
+        around: Surroundings,
         find_definition: Callable[[str], Definition | None],
-        *,
-        cluster_id: str = "",
+        cluster_id: str,
+        cluster_option: str,
     ) -> None:
-        self._topology = topology
-        self._topic_ids = topic_ids
-        self._cluster_id = cluster_id
-        self._wall_clock = wall_clock
+        """See `AppTopics`, and `ClientSettings.option`."""
+        self._topology, self._topic_ids = around.topology, around.topic_ids
+        self._cluster_id, self._wall_clock = cluster_id, around.wall_clock
         self._cluster_option = cluster_option
         self._find_definition = find_definition
 

@@ -8,7 +8,7 @@ recreated from them can redo the work.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.dead_letters import Letter, State
@@ -16,18 +16,14 @@ from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
-from flowlog.streams.runtime.calls.call_pool import CallPool
-from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.steps.pipeline import Pipeline
-from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
-from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.progress import plan_input, plan_progress
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
+from flowlog.streams.topology.topology import Source, SubTopology, TaskId
 
 from .backfills import Backfills
 from .commit_stamp import CommitStamp
@@ -44,7 +40,7 @@ class Task:
 
     def __init__(
         self,
-        topology: Topology,
+        around: Surroundings,
         sub_topology: SubTopology,
         partition: int,
         *,
@@ -52,14 +48,6 @@ class Task:
         position: TaskPosition,
         offsets: Mapping[str, int],
         topics: Collection[str],
-        partition_counts: Mapping[str, int],
-        runner: CallPool,
-        global_rows: GlobalRows,
-        wall_clock: Callable[[], int],
-        topic_ids: Mapping[str, str] | None = None,
-        memory: StateMemory | None = None,
-        pulse: Pulse | None = None,
-        counters: Counters | None = None,
         placement_check: PlacementCheck,
         tasks: Iterable[Task] = (),
     ) -> None:
@@ -68,28 +56,21 @@ class Task:
         Args:
             offsets: the next offset to read per topic, where known.
             topics: the source topics assigned to this task.
-            wall_clock: returns the time in ms since 1970.
             tasks: a live view of the worker's running tasks.
         """
+        topology, wall_clock = around.topology, around.wall_clock
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
         self.wall_clock = wall_clock
         self.sub_topology = sub_topology
         self.stores = dict(stores)
         self.pipeline = Pipeline(
-            topology,
+            around,
             sub_topology,
             partition,
             stores=self.stores,
             stream_time_ms=position.stream_time_ms,
-            partition_counts=partition_counts,
-            runner=runner,
-            global_rows=global_rows,
-            wall_clock=wall_clock,
-            memory=memory or StateMemory(),
-            pulse=pulse or Pulse(),
             expects_records=self.expects_records,
-            counters=counters or Counters(),
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
@@ -102,8 +83,8 @@ class Task:
         self.topics = tuple(topics)
         self.record_count = 0
         self._topology = topology
-        self._topic_ids = topic_ids or {}
-        plan = plan_progress(topology, self.id, topics, partition_counts)
+        self._topic_ids = around.topic_ids
+        plan = plan_progress(topology, self.id, topics, around.partition_counts)
         upstream = Upstream(plan, position)
         sources = [source for source in sub_topology.sources if source.topic.name in topics]
         kind = UnorderedInputs if any(node.replays for node in sub_topology.stores) else Inputs

@@ -9,7 +9,7 @@ assigned to this worker.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -19,21 +19,17 @@ from msgspec import structs
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed, TopicPart
-from flowlog.streams.runtime.calls.call_pool import CallPool
-from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
-from flowlog.streams.runtime.results.counters import Counters
-from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import start_position
-from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
     StoreNode,
 )
-from flowlog.streams.topology.topology import TaskId, Topology
+from flowlog.streams.topology.topology import TaskId
 
 from .copartitioning import PlacementCheck
 from .state_check import Start, StateCheck
@@ -67,35 +63,15 @@ class TaskSet:
 
     def __init__(
         self,
-        topology: Topology,
+        around: Surroundings,
         open_store: OpenStore,
         restorer: Restorer,
-        runner: CallPool,
-        global_rows: GlobalRows,
+        check: StateCheck,
         *,
-        partition_counts: Mapping[str, int],
-        topic_ids: Mapping[str, str],
-        wall_clock: Callable[[], int],
         reads_from_start: bool = True,
-        cluster_option: str = "",
-        memory: StateMemory | None = None,
-        pulse: Pulse | None = None,
-        find_definition: Callable[[str], Definition | None] = lambda definition_id: None,
-        counters: Counters | None = None,
-        cluster_id: str = "",
     ) -> None:
-        """Nothing runs yet.
-
-        Args:
-            reads_from_start: whether topics without a committed offset are read from the first.
-            cluster_option: for the commands that a person may try; see `ClientSettings.option`.
-            find_definition: see `AppTopics`.
-            cluster_id: see `AppTopics`.
-        """
-        self._wall_clock = wall_clock
-        self._check = StateCheck(
-            topology, topic_ids, wall_clock, cluster_option, find_definition, cluster_id=cluster_id
-        )
+        """`reads_from_start`: whether topics without a committed offset are read from the first."""
+        self._around, self._check = around, check
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
@@ -107,17 +83,11 @@ class TaskSet:
         self.waits_to_settle = True
         """See `Inputs`."""
         self.running: dict[TaskId, Task] = {}
-        self.counters = counters or Counters()
-        self._memory = memory or StateMemory()
-        self._pulse = pulse
-        self._topology = topology
-        self._placement_check = PlacementCheck(topology, partition_counts)
+        self.counters = around.counters
+        self._topology = around.topology
+        self._placement_check = PlacementCheck(around.topology, around.partition_counts)
         self._open_store = open_store
         self._restorer = restorer
-        self._runner = runner
-        self._global_rows = global_rows
-        self._partition_counts = partition_counts
-        self._topic_ids = topic_ids
         self._restoring: dict[TaskId, _Restoring] = {}
         self._suspended: dict[TaskId, Task] = {}
         self._incomplete: set[TopicPart] = set()
@@ -199,7 +169,7 @@ class TaskSet:
         """Divide the memory budget among the stores of current and incoming tasks."""
         tasks = {*self.running, *self._restoring, *incoming}
         counts = (len(self._topology.sub_topologies[one.sub_topology].stores) for one in tasks)
-        self._memory.store_count = max(1, sum(counts))
+        self._around.memory.store_count = max(1, sum(counts))
 
     def suspend(self) -> None:
         """Suspend all tasks; they must have no uncommitted work."""
@@ -350,21 +320,13 @@ class TaskSet:
         unread = [topic for topic in start.moved if not start.offsets.get(topic)]
         position = structs.replace(position, loading=(*position.loading, *unread))
         task = Task(
-            self._topology,
+            self._around,
             self._topology.sub_topologies[task_id.sub_topology],
             task_id.partition,
             stores=start.stores,
             position=position,
             offsets=start.offsets,
             topics=start.topics,
-            partition_counts=self._partition_counts,
-            topic_ids=self._topic_ids,
-            runner=self._runner,
-            global_rows=self._global_rows,
-            wall_clock=self._wall_clock,
-            memory=self._memory,
-            pulse=self._pulse,
-            counters=self.counters,
             placement_check=self._placement_check,
             tasks=self.running.values(),
         )

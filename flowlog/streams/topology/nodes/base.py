@@ -72,6 +72,14 @@ class Node:
     """How many records a poll should bring, if it needs more than other steps."""
     replay_role = ""
     """See `StepInput.role`."""
+    keeps_values = False
+    """Whether it emits the values that it gets."""
+    carries_rows = False
+    """Whether it passes on each change of a table as the old and the new row."""
+    emits_results = False
+    """Whether it emits what a function may return, with headers, and not a table's updates."""
+    keeps_versions = False
+    """Whether it is a join that gets every record of a table's topic, and not its updates."""
 
     def add(self, child: Node) -> None:
         """Add a downstream step."""
@@ -99,11 +107,6 @@ class Node:
         return True
 
     @property
-    def keeps_values(self) -> bool:
-        """Whether it emits the values that it gets."""
-        return False
-
-    @property
     def changes_key(self) -> bool:
         """Whether records may leave it with another key than they came with."""
         return False
@@ -113,16 +116,6 @@ class Node:
         """Whether it is the `by=` of the next step, whose name it has."""
         named = (child for child in self.children if child.name == self.name)
         return self.changes_key and any(child.kind != "sink" for child in named)
-
-    @property
-    def carries_rows(self) -> bool:
-        """Whether it passes on each change of a table as the old and the new row."""
-        return False
-
-    @property
-    def emits_results(self) -> bool:
-        """Whether it emits what a function may return, with headers, and not a table's updates."""
-        return False
 
     @property
     def reuses_results(self) -> bool:
@@ -206,11 +199,6 @@ class Node:
         return None
 
     @property
-    def keeps_versions(self) -> bool:
-        """Whether it is a join that gets every record of a table's topic, and not its updates."""
-        return False
-
-    @property
     def window_of_rows(self) -> WindowKind | None:
         """The kind of windows, if its rows are windows: see `WindowedTable.to_table`."""
         return None
@@ -283,10 +271,7 @@ class FunctionNode(Node):
     """Emits what a function of the app returns."""
 
     function: Function
-
-    @property
-    def emits_results(self) -> bool:
-        return True
+    emits_results = True
 
     @property
     def changes_key(self) -> bool:
@@ -309,6 +294,11 @@ class FunctionNode(Node):
 class OperatorNode(Node):
     """A step that an `Operator` runs. It gets `Record`s if it `emits_results`, and else `Row`s."""
 
+    follows_rows = False
+    """Whether a `JoinInputNode` tells it only which keys of a table have changed."""
+    keyless_advice = "set a key in the producer"
+    """What to do about records that it drops because they have no key."""
+
     def build(self, context: StepContext) -> Operator:
         """Make its operator for one task."""
         raise NotImplementedError
@@ -328,19 +318,9 @@ class OperatorNode(Node):
         return self.emits_results
 
     @property
-    def follows_rows(self) -> bool:
-        """Whether a `JoinInputNode` tells it only which keys of a table have changed."""
-        return False
-
-    @property
     def emits_deletes(self) -> bool:
         """Whether its updates may be tombstones."""
         return True
-
-    @property
-    def keyless_advice(self) -> str:
-        """What to do about records that it drops because they have no key."""
-        return "set a key in the producer"
 
     def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
         """The function that takes its operator's results, given the one that runs the next steps."""

@@ -49,6 +49,7 @@ class DeciderNode(UserStateNode):
     replays = True
     changes_values = False
     own_delay_ms = None
+    keyless_advice = "a command needs the key of its aggregate"
 
     @property
     def side_stores(self) -> list[SideStoreNode]:
@@ -57,10 +58,6 @@ class DeciderNode(UserStateNode):
     @property
     def events_topic(self) -> str:
         return self.model.topics.events
-
-    @property
-    def keyless_advice(self) -> str:
-        return "a command needs the key of its aggregate"
 
     @property
     def result_serde(self) -> Serde[Any]:

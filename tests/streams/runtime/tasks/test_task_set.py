@@ -12,6 +12,10 @@ import flowlog as fl
 from flowlog.base.clock import SystemClock
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
+from flowlog.streams.runtime.results.counters import Counters
+from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value
@@ -66,19 +70,13 @@ def tasks_of(
     cluster_id: str = "",
 ) -> TaskSet:
     nothing: Any = None
-    return TaskSet(
-        app.topology(),
-        lambda name, partition: store or CountedStore(),
-        restorer,
-        nothing,
-        nothing,
-        partition_counts=dict.fromkeys(app.topology().source_topics(), 2),
-        topic_ids={"lines": "new", "app-seen-changelog": "new"},
-        wall_clock=SystemClock().now_ms,
-        memory=memory,
-        cluster_id=cluster_id,
-        find_definition={"text": Definition({"seen": StoreDefinition("str json none")})}.get,
-    )
+    counts = dict.fromkeys(app.topology().source_topics(), 2)
+    ids = {"lines": "new", "app-seen-changelog": "new"}
+    shared = SystemClock().now_ms, memory or StateMemory(), Pulse(), Counters()
+    around = Surroundings(app.topology(), counts, ids, nothing, nothing, *shared)
+    definitions = {"text": Definition({"seen": StoreDefinition("str json none")})}
+    check = StateCheck(around, definitions.get, cluster_id, "")
+    return TaskSet(around, lambda name, partition: store or CountedStore(), restorer, check)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,29 @@
+"""What all tasks of one worker share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.results.counters import Counters
+from flowlog.streams.state.budget import StateMemory
+from flowlog.streams.topology.topology import Topology
+
+from .pulse import Pulse
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """`wall_clock` gives ms since 1970. The partition counts are updated in place."""
+
+    topology: Topology
+    partition_counts: Mapping[str, int]
+    topic_ids: Mapping[str, str]
+    pool: CallPool
+    global_rows: GlobalRows
+    wall_clock: Callable[[], int]
+    memory: StateMemory
+    pulse: Pulse
+    counters: Counters
