@@ -45,7 +45,7 @@ def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) 
         state_memory=own.state_memory,
         access=settings.http,
         transport=own.transport,
-        open_pages=_console,
+        open_pages=open_console,
     )
 
 
@@ -60,7 +60,7 @@ def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:
         worker.run(stop)
 
 
-def _console(settings: ClientSettings, host: str, address: str) -> Pages | None:
+def open_console(settings: ClientSettings, host: str, address: str) -> Pages | None:
     mode = chosen_mode()
     return (
         None if mode == "off" else MountedConsole(settings, mode=mode, host=host, workers=[address])

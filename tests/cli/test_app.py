@@ -22,9 +22,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.control import reset
 from flowlog.streams.control.starting import check_start
 from flowlog.streams.runtime.worker import Worker
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from tests.e2e.waiting import wait_until
 
@@ -264,7 +264,7 @@ def test_a_new_version_does_not_take_over_from_a_half_reset_one(
     ran: Shop, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        reset, "delete_topic", Mock(side_effect=ClientError("no", code="TIMED_OUT"))
+        KafkaAdmin, "delete_topic", Mock(side_effect=ClientError("no", code="TIMED_OUT"))
     )
     assert run("-b", ran.bootstrap, "app", "reset", ran.name, "--yes")[0] != 0
     ran.change("partitions=2", "partitions=2, version=2")
@@ -611,5 +611,6 @@ def test_an_app_does_not_take_over_the_topics_of_one_with_a_similar_name(
     other = Shop(shop.bootstrap, tmp_path, f"{shop.name}-eu")
     with pytest.raises(FlowlogError, match=f"belongs to the app {shop.name}\n"):
         check_start(
-            Cluster(ClientSettings(bootstrap=shop.bootstrap)), load_app(other.file).topology()
+            admin_of(Cluster(ClientSettings(bootstrap=shop.bootstrap))),
+            load_app(other.file).topology(),
         )

@@ -120,7 +120,7 @@ def test_metrics_and_errors_reach_their_readers(ask, flowlog_broker, tmp_path, r
     assert samples["flowlog_stream_records_total", app.name, "skipped", "third"] == 1
     assert samples["flowlog_stream_records_total", app.name, "processed", "fifth"] == 2
     assert rf"{app.name}-0@1  ValueError: \x1b[2Jbad" in table
-    assert app.name in find_apps(cluster_of(flowlog_broker))
+    assert app.name in find_apps(admin_of(cluster_of(flowlog_broker)))
     assert top(ask, app)["workers"] == []
 
 
@@ -176,7 +176,7 @@ def test_a_worker_with_only_connectors_is_listed_though_it_cannot_be_read(
         closed.bind(("127.0.0.1", 0))
         address = "" if status == "no_http" else f"127.0.0.1:{closed.getsockname()[1]}"
         monkeypatch.setattr(reading, "connector_workers", lambda *_: {"pipes": {address}})
-        [worker] = read_app(cluster_of(flowlog_broker), "pipes").workers
+        [worker] = read_app(admin_of(cluster_of(flowlog_broker)), "pipes").workers
     assert (worker.address, worker.status) == (address, status)
 
 

@@ -12,6 +12,7 @@ from flowlog.base.ports import free_port
 from flowlog.cli.main import main
 from flowlog.client.settings import ClientSettings
 from flowlog.console.mount import MODE_VARIABLE
+from flowlog.running.workers import open_console
 from flowlog.streams.runtime.serving.http_server import HttpServer
 from flowlog.testing.broker_process import BrokerProcess
 from tests.console.api import Api, events
@@ -27,7 +28,9 @@ def client(url):
 def test_a_worker_serves_the_console_unless_it_is_off(monkeypatch, mode, status):
     monkeypatch.setenv(MODE_VARIABLE, mode)
     worker = Mock(is_stuck=lambda: False, connectors=Mock(endpoints=()))
-    server = HttpServer(worker, Mock(), "127.0.0.1:0", ClientSettings(f"127.0.0.1:{free_port()}"))
+    server = HttpServer(
+        worker, Mock(), "127.0.0.1:0", ClientSettings(f"127.0.0.1:{free_port()}"), open_console
+    )
     try:
         with client(f"http://{server.start()}") as http:
             assert http.get("/").status_code == status

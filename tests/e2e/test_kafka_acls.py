@@ -285,7 +285,7 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
     # What the upgrade from the first format adds: its transaction, and the record of its keys.
     cluster = Cluster(ClientSettings(kafka.login_address, LOGIN, timeout_s=60))
     with transaction(cluster, "shop") as writes:
-        writes.write(Partition("orders", 0), None, b"1", 0)
+        writes.write(Partition("orders", 0), (None, b"1", 0, None, None))
         writes.commit({Partition("orders", 0): (0, "")})
     ControlLog(admin_of(cluster), spelling_topic("shop"), dict).append({})
 

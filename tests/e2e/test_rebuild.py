@@ -67,14 +67,14 @@ class Shop:
         self.name = f"shop-{uuid4().hex[:8]}"
         self.bootstrap = bootstrap
         self.folder = folder
-        self.sent = 0
+        self.sent, self.more_code = 0, ""
         self._rebuild: subprocess.Popen[str] | None = None
         self._enough = threading.Event()
         self._thread = threading.Thread(target=self._produce)
 
     def code(self, version: int) -> str:
         file = self.folder / f"shop_{version}.py"
-        file.write_text(CODE.format(name=self.name, version=version))
+        file.write_text(CODE.format(name=self.name, version=version) + self.more_code)
         return str(file)
 
     def worker(self, version: int) -> WorkerProcess:
@@ -206,3 +206,34 @@ def test_each_record_is_answered_once_and_the_tables_are_the_new_functions(
     finally:
         old.close()
         new.close()
+
+
+PICKY = """
+@app.table(orders, on_error=fl.dlq())
+def picky(count: int, order: int) -> int:
+    assert order >= (2 if app.version == 1 else 5)
+    return count + 1
+"""
+
+
+@pytest.mark.thorough
+def test_new_failures_keep_the_old_version_until_they_are_accepted(shop: Shop) -> None:
+    shop.more_code = PICKY
+    shop.stop_producing()
+    old = shop.worker(1)
+    try:
+        old.start()
+        wait(answered(old), what="version 1 at work")
+        before, refused = shop.topics(), shop.rebuild()
+        said, _ = refused.communicate(timeout=120)
+        assert (refused.returncode, "error[REBUILD_FAILURES]" in said) == (1, True), said
+        assert "3 in picky (AssertionError)" in said
+        assert shop.topics() == {*before, f"{shop.name}.versions"}
+        assert answered(old)()
+
+        shop.rebuild("--accept-failures")
+        wait(lambda: f"{shop.name}-picky-changelog" not in shop.topics(), what="the clean-up")
+        letters = read_committed(shop.bootstrap, f"{shop.name}-dlq")
+        assert sorted(int(one.value()) for one in letters) == [0, 1, 2, 3, 4]
+    finally:
+        old.close()

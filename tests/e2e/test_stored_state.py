@@ -225,7 +225,7 @@ def test_a_definition_of_a_later_release_is_refused_and_other_records_are_skippe
     with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
         writer.write(OutgoingRecord(None, b"?"))
     assert read_definitions(admin_of(shop.cluster), shop.name) == ()
-    assert "is not a definition" in caplog.text
+    assert "ignored offset 0 of" in caplog.text
     with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
         writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"3"),)))
     assert shop.refusal().code == "NEWER_FORMAT"
@@ -270,7 +270,7 @@ def test_commits_of_a_later_release_are_refused_and_kept(shop):
 
 def test_a_version_log_of_a_later_release_is_refused(shop):
     versions = VersionLog(admin_of(shop.cluster), shop.name)
-    assert versions.append(versions.versions.then())
+    assert versions.propose(versions.versions.then())
     with RecordWriter(shop.cluster, versions.topic) as writer:
         writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"3"),)))
     with pytest.raises(FlowlogError, match="has format 3"):

@@ -101,7 +101,7 @@ def test_an_async_function_that_never_waits_needs_no_loop() -> None:
     with app.test() as t:
         t.send(numbers, 4)
         assert values(t.read(out)) == [8]
-        assert t._worker.session.tasks._runner._loop is None
+        assert t._worker.session.pool._loop is None
 
 
 def test_rec_sets_key_time_and_headers_and_tombstone_deletes() -> None:

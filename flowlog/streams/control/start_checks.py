@@ -230,10 +230,10 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 try_command=f"flowlog app reset {topology.app}",
             )
     for node, topic in _new_on_consumed_topics(topology, inventory):
-        if refusal := node.refusal_as_new(topic):
+        if error := node.refusal_as_new(topic):
             yield StateError(
-                refusal[1],
-                code=refusal[0],
+                str(error),
+                code=error.code,
                 hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
                 try_command=f"flowlog app reset {topology.app}",
             )

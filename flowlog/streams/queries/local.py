@@ -10,14 +10,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import NotHereError, StateError, StoreClosedError
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.rekeying import window_in_keys
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -27,6 +26,9 @@ from flowlog.streams.windows.kinds import SessionWindow
 from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows
 from .query import Page, Query, read_page
+
+if TYPE_CHECKING:  # Declaring an app must not load the formats of a worker.
+    from flowlog.streams.stored.positions import TaskPosition
 
 WAIT_S: Final = 5.0
 """A waiting step blocks its worker and, during a rebalance, the whole group."""

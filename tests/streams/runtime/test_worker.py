@@ -15,6 +15,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.app_topics import AppTopics
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.memory.disk import Disk
@@ -118,17 +119,16 @@ def test_a_starting_worker_waits_a_minute_for_a_broker_that_fails(
     monkeypatch, code, failure_count, starts
 ):
     run, attempts = Run(monkeypatch, counting()), []
-    prepare_topics = run.transport.prepare_topics
 
-    def prepare(topology, **options):
+    def prepare(*arguments, **options):
         attempts.append(None)
         if len(attempts) <= failure_count:
             run.cluster.clock.advance(20)
             raise ClientError("no", code=code)
         run.stop.set()
-        return prepare_topics(topology, **options)
+        return AppTopics(*arguments, **options)
 
-    run.transport.prepare_topics = prepare
+    monkeypatch.setattr("flowlog.streams.runtime.session.AppTopics", prepare)
     with nullcontext() if starts else pytest.raises(ClientError):
         run.run()
     assert ("app-seen-changelog" in run.cluster.topics) == starts

@@ -443,8 +443,8 @@ class StoreNode(OperatorNode):
         checked = with_round_trips(serde, "value", self.name, keeps_shapes=keeps_shapes)
         return context.pulse.before_serde(checked)
 
-    def refusal_as_new(self, topic: str) -> tuple[str, str] | None:
-        """An error's code and message, if it cannot be added to an app that has read this input."""
+    def refusal_as_new(self, topic: str) -> StateError | None:
+        """The error if it cannot be added to an app that has read this input."""
         return None
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Literal
 
+from flowlog.streams.errors import StateError
 from flowlog.streams.operators.as_of_join import AsOfJoin
 from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
 from flowlog.streams.operators.foreign_key_join import (
@@ -105,12 +106,13 @@ class StreamJoinNode(FunctionNode, StoreNode):
             cache_entries=context.cache_entries,
         )
 
-    def refusal_as_new(self, topic: str) -> tuple[str, str] | None:
+    def refusal_as_new(self, topic: str) -> StateError | None:
         if self.how == "inner" or self.keeps_versions:
             return None
-        return "JOIN_ADDED", (
+        return StateError(
             f"{self.name} is new, and would report records as unmatched because the app has already"
-            f" read their matches in {topic}"
+            f" read their matches in {topic}",
+            code="JOIN_ADDED",
         )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from flowlog.streams.errors import StateError
 from flowlog.streams.operators.source_table import EachRowTable, SourceTable
 from flowlog.streams.topology.topics import Topic
 
@@ -51,9 +52,9 @@ class TableSourceNode(StoreNode):
     kind = "table"
     mirrors_topic = True
 
-    def refusal_as_new(self, topic: str) -> tuple[str, str]:
+    def refusal_as_new(self, topic: str) -> StateError:
         lack = "would lack the records that the app has read as a stream"
-        return "TABLE_ADDED", f"table {topic} is new, and {lack}"
+        return StateError(f"table {topic} is new, and {lack}", code="TABLE_ADDED")
 
     @property
     def as_of_joins(self) -> list[Node]:

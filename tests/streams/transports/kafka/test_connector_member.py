@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from contextlib import ExitStack, closing
 from unittest.mock import Mock
 
 import confluent_kafka
@@ -14,6 +15,7 @@ from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.ports import GroupTerms
 from flowlog.streams.runtime.connectors.turn import Seat
+from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka import transport
 from tests.e2e.waiting import wait_until
 
@@ -95,3 +97,27 @@ def test_a_member_that_cannot_leave_is_closed_all_the_same(client, monkeypatch, 
     client.memberid.return_value, client.unsubscribe.side_effect = "id", error
     faked_member().close()
     client.close.assert_called_once()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("leader", ["direct", "librdkafka"])
+def test_a_direct_member_shares_its_group_with_librdkafkas_roundrobin(
+    flowlog_broker, flowlog_topic, leader
+):
+    settings, topic = ClientSettings(flowlog_broker.bootstrap), flowlog_topic(partitions=4)
+    terms = GroupTerms(f"{topic}-group", [topic], connector_id="client")
+    kinds, seats = [DirectTransport, transport.KafkaTransport], []
+
+    def are_even():
+        for seat in seats:
+            assert not seat.member.poll(0.02).batches
+        shares = [seat.partitions for seat in seats]
+        return all(shares) and sorted(n for share in shares for n in share) == [0, 1, 2, 3]
+
+    with ExitStack() as stack:
+        for kind in kinds if leader == "direct" else kinds[::-1]:
+            member = kind(settings).open_input(terms, threading.Event())
+            seats.append(Seat(stack.enter_context(closing(member))))
+            wait_until(are_even, what="shared")
+        group = describe_group(Cluster(settings), terms.group)
+    assert (group.assignor, {one.client_id for one in group.members}) == ("roundrobin", {"client"})
