@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.backoff import Backoff
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms
 
@@ -36,7 +37,7 @@ class Retry:
 
     def pause_s(self, failed_count: int, jitter: float) -> float:
         """The pause after so many failed attempts; `jitter` is between 0 and 1."""
-        full_ms = min(self.max_backoff_ms, self.backoff_ms << min(failed_count - 1, 64))
+        full_ms = Backoff(self.backoff_ms, self.max_backoff_ms).pause(failed_count)
         return full_ms * (1 + jitter) / 2000
 
 

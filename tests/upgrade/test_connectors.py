@@ -15,6 +15,10 @@ from pyiceberg.catalog import load_catalog
 from pyiceberg.exceptions import NoSuchTableError
 
 from flowlog.base.ports import free_ports
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.topology.connectors import is_connector_group
+from flowlog.streams.transports.direct.transport import admin_of
 from tests.servers.postgres import PostgresServer
 from tests.upgrade.releases import THIRD, TREE, WAIT_S, broker, flowlog, worker
 
@@ -32,7 +36,7 @@ class Depot:
 
     @contextmanager
     def running(self, release):
-        env = {"DEPOT": str(self.home), "DEPOT_DATABASE": self.database.url}
+        env = self.env = {"DEPOT": str(self.home), "DEPOT_DATABASE": self.database.url}
         env["FLOWLOG_REGISTRY"] = f"http://{self.http}"
         with (
             broker(release, self.home / "data", arguments=["--http", self.http]) as server,
@@ -125,3 +129,32 @@ def test_each_row_of_each_source_reaches_each_target_once(tmp_path):
             assert depot.registry("config/parcels-value")["compatibilityLevel"] == "FULL"
             added = depot.registry("subjects/other/versions", "POST", schema='"long"')
             assert added["id"] == schema["id"] + 1
+
+
+def test_connectors_of_both_releases_share_their_groups(tmp_path):
+    with (
+        PostgresServer({"fsync": "off"}, wal_level="logical") as database,
+        load_catalog("lake", uri=f"sqlite:///{tmp_path}/catalog.db") as catalog,
+    ):
+        depot = Depot(tmp_path, database, catalog)
+        depot.add(1)
+        with depot.running(THIRD):
+            depot.check([1])
+            admin = admin_of(Cluster(ClientSettings(depot.bootstrap)))
+            groups = list(filter(is_connector_group, admin.group_names()))
+            assert len(groups) == 8
+
+            def states():
+                return {(one.state, len(one.members)) for one in map(admin.describe_group, groups)}
+
+            with worker(TREE, PROGRAM, depot.bootstrap, tmp_path / "new", depot.env) as new:
+                new.wait_until(states, {("stable", 2)})
+                depot.add(2)  # Its records become dead letters.
+                depot.add(3)
+                depot.check([1, 3])
+                depot.worker.stop()
+                depot.worker = new
+                depot.add(4)
+                depot.check([1, 3, 4])
+                assert "with the direct transport" in new.log
+                new.stop()

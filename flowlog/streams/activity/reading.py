@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from http.client import HTTPException
 from typing import Final
 
 import msgspec
@@ -135,7 +134,7 @@ def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | 
             status, body = response.status, response.read(REPORT_BYTES_MAX)
     except AccessError as error:
         return str(error)
-    except (OSError, HTTPException, ValueError, OverflowError) as error:
+    except OSError as error:
         return f"{address} does not respond: {error}"
     if status != 200:
         older = "; does it run an earlier release?" if status == 404 else ""

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
+from flowlog.base.backoff import Backoff
 from flowlog.base.text_values import plural
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
@@ -47,8 +48,7 @@ GIVE_UP_S: Final = 20.0
 """The longest that the live version waits; the handover is then retried later."""
 AGREE_S: Final = 5.0
 """How long to wait for both versions' stream times to agree once all input is read."""
-PAUSE_S: Final = 2.0
-PAUSE_MAX_S: Final = 300.0
+PAUSE_S: Final = Backoff(4.0, 300.0)
 LEAVE_S: Final = 60.0
 DISAGREEMENTS_MAX: Final = 3
 BACKLOG_S: Final = 3.0
@@ -290,7 +290,7 @@ class Rebuild:
     def _try_later(self, versions: Versions) -> None:
         """Resume the live version, with increasing backoff: each attempt delays its consumers."""
         self._try_count += 1
-        pause_s = min(PAUSE_S * 2**self._try_count, PAUSE_MAX_S)
+        pause_s = PAUSE_S.pause(self._try_count)
         self._next_try_s = self._clock.monotonic_s() + pause_s
         self._log.propose(versions.then(step="building"))
         self._report(

@@ -9,12 +9,12 @@ from pkgutil import resolve_name
 
 @dataclass(frozen=True)
 class Bug:
-    """`seed`: one that has found it. The search starts there. None: no seed is known."""
+    """`seed`: one that has found it. The search starts there."""
 
     function: str
     right: str
     wrong: str
-    seed: int | None = 0
+    seed: int = 9
 
     def compiled(self):
         """The function, and its code with the bug. Fails if the right code is gone."""
@@ -59,17 +59,17 @@ BUGS = {
         10,
     ),
     "a restore ends after its first batch": Bug(
-        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end"
+        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end", 6
     ),
     "a task resumes although another worker has run it": Bug(
         "runtime.tasks.task_set:TaskSet._start",
         "suspended.committed_offsets == offsets",
         "True",
-        None,
+        172,
     ),
     # Progress
     "stale marks are trusted": Bug(
-        "runtime.tasks.backlogs:detect_backlogs", "task.progress.doubt(behind, own)", "pass", 148
+        "runtime.tasks.backlogs:detect_backlogs", "task.progress.doubt(behind, own)", "pass", 85
     ),
     "an open transaction counts as the end of the input": Bug(
         "progress.input_progress:InputProgress.sample",
@@ -77,7 +77,7 @@ BUGS = {
         "0",
     ),
     "a commit forgets which writer's records are processed": Bug(
-        "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and", 443
+        "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
     ),
     "records are sorted up to the fastest writer": Bug(
         "progress.writers:Writers._sum_up",

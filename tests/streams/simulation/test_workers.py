@@ -33,9 +33,6 @@ def test_the_seeds_cover_every_fault():
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name):
     bug = BUGS[name]
-    if bug.seed is None:
-        bug.compiled()
-        pytest.xfail("no seed finds this bug")
     with bug.planted():
         seed = next(filter(problem, [*range(bug.seed, 1_000), *range(bug.seed)]))
         found = problem(seed)

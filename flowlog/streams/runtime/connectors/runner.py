@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from flowlog.base.backoff import Backoff
 from flowlog.base.logs import shortened
 from flowlog.client.bounded import RECORDS_DELETED
 from flowlog.client.errors import ClientError
@@ -30,8 +31,7 @@ from .turn import Seat, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
-RETRY_PAUSE_S: Final = 0.2, 10.0
-"""The first pause, which doubles up to the longest."""
+RETRY_PAUSE_S: Final = Backoff(0.2, 10.0)
 ASKED_PAUSE_MAX_S: Final = 3_600.0
 CLOSE_WAIT_S: Final = 10.0
 _ERROR_CHARACTERS: Final = 500
@@ -97,7 +97,7 @@ class _ConnectorLoop:
         self.failure: FlowlogError | None = None
         self.endpoint = Endpoint(connector.info if isinstance(connector, DeclaredSource) else None)
         self._connector = connector
-        self._pause_s, self._failed_s = RETRY_PAUSE_S[0], -inf
+        self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
 
     def run(self, transport: Transport, client_id: str, stop: threading.Event) -> Work:
         admin, seat = transport.open_admin(), None
@@ -110,7 +110,7 @@ class _ConnectorLoop:
                     yield from self._take_turn(Turn(transport, admin, seat, stop))
                 except Exception as error:
                     self._note_error(error, admin)
-                    yield RETRY_PAUSE_S[0] if seat is None else 0.0
+                    yield RETRY_PAUSE_S.first if seat is None else 0.0
         except FlowlogError as error:
             self.status.state, self.status.error = "failed", _text(error)
             if stop.is_set():  # Nobody asks for it any more.
@@ -157,12 +157,11 @@ class _ConnectorLoop:
             raise ConnectorError(f"{what}: {error}", hint=error.hint) from error
         if isinstance(error, FlowlogError) and not _may_pass(error):
             raise error
-        first_s, longest_s = RETRY_PAUSE_S
         before_s, self._failed_s = self._failed_s, admin.clock.monotonic_s()
-        is_repeated = self._failed_s - before_s < 3 * longest_s
-        self._pause_s = min(longest_s, 2 * self._pause_s) if is_repeated else first_s
+        is_repeated = self._failed_s - before_s < 3 * RETRY_PAUSE_S.longest
+        self._pause_s = RETRY_PAUSE_S.after(self._pause_s if is_repeated else 0)
         if isinstance(error, RetryLaterError):
-            self._pause_s = min(ASKED_PAUSE_MAX_S, max(first_s, error.after_s))
+            self._pause_s = min(ASKED_PAUSE_MAX_S, max(RETRY_PAUSE_S.first, error.after_s))
         status.state, status.error = "retrying", _text(error)
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
