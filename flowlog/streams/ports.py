@@ -275,9 +275,6 @@ class Admin(LogAccess, Protocol):
     def in_background(self, call: Callable[[], T]) -> Future[T]:
         """Make requests without waiting for them."""
 
-    def reconnect(self) -> None:
-        """Call it after an error that may pass: a client may keep asking a broker that is gone."""
-
     # Topics
 
     def partition_counts(self) -> dict[str, int]:

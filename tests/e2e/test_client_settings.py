@@ -101,7 +101,7 @@ class Wire:
         assert unsupported(settings) is None
         site = copy(self.plain)
         site.transport = self._kind(settings)
-        site.view = site.transport.open_view()
+        site.view = site.transport.open_admin()
         return site
 
     def sender(self, more=()):

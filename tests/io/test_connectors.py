@@ -28,6 +28,7 @@ from flowlog.streams.control.creating import create
 from flowlog.streams.ports import Committed, Polled
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
 from flowlog.streams.runtime.connectors.turn import Turn
+from flowlog.streams.transports.direct.group_input import DirectInput, InterpreterHeldError
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.sender import end_transaction_of
 from flowlog.streams.transports.memory.admin import MemoryAdmin
@@ -473,3 +474,47 @@ def test_mistakes_are_reported_when_the_app_is_declared():
         @app.source("untyped")
         def untyped(position):
             yield 1, 1
+
+
+def _counted_numbers(name, sink, end):
+    app = fl.App(name, partitions=1, on_error=fl.dlq())
+
+    @app.source(f"{name}-numbers")
+    def numbers(position: int | None) -> Iterator[tuple[fl.Rec[str, int], int]]:
+        for number in range(position or 0, end[0]):
+            yield fl.rec(number, key="k"), number + 1
+
+    numbers.count(name="counts").to(sink)
+    return app, numbers
+
+
+@pytest.mark.thorough
+def test_a_default_worker_with_connectors_makes_no_librdkafka_client(broker, tmp_path, monkeypatch):
+    monkeypatch.delenv("FLOWLOG_TRANSPORT", raising=False)
+    made = Mock(side_effect=AssertionError)
+    for name in "Producer", "Consumer", "admin.AdminClient":
+        monkeypatch.setattr(f"confluent_kafka.{name}", made)
+    app, numbers = _counted_numbers("plain", sink := ListSink(), [2])
+    with running(app, broker, tmp_path) as client:
+        client.send(numbers, 9, key="k")
+        client.caught_up()
+        wait_until(lambda: dict(sink.rows) == {"k": 3}, what="counted")
+    assert not made.called
+
+
+@pytest.mark.thorough
+def test_connectors_follow_their_worker_to_librdkafka(broker, tmp_path, monkeypatch):
+    monkeypatch.delenv("FLOWLOG_TRANSPORT", raising=False)
+    app, _ = _counted_numbers("held", sink := ListSink(), end := [2])
+    poll = DirectInput.poll
+
+    def poll_after_stall(member, *arguments, **options):
+        if member._terms.connector_id:
+            raise InterpreterHeldError(Mock(duration_s=10))
+        return poll(member, *arguments, **options)
+
+    with running(app, broker, tmp_path):
+        wait_until(lambda: dict(sink.rows) == {"k": 2}, what="counted")
+        end[0] = 5
+        monkeypatch.setattr(DirectInput, "poll", poll_after_stall)
+        wait_until(lambda: dict(sink.rows) == {"k": 5}, what="counted on")

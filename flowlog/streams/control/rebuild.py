@@ -184,7 +184,6 @@ class Rebuild:
                 if not is_transient(error):
                     raise
                 self._report(f"waiting for the cluster: {error}")
-                self._admin.reconnect()
                 continue
             if self._clock.monotonic_s() > before_s + BACKLOG_S:
                 before, before_s = now, self._clock.monotonic_s()
@@ -236,7 +235,6 @@ class Rebuild:
         except ClientError as error:
             if not is_transient(error):
                 raise
-            self._admin.reconnect()
             return False
 
     def _take_step(

@@ -109,7 +109,7 @@ class _ConnectorLoop:
                         seat = Seat(transport.open_input(terms, stop))
                     yield from self._take_turn(Turn(transport, admin, seat, stop))
                 except Exception as error:
-                    self._note_error(error, admin)
+                    self._note_error(error, transport.clock.monotonic_s())
                     yield RETRY_PAUSE_S.first if seat is None else 0.0
         except FlowlogError as error:
             self.status.state, self.status.error = "failed", _text(error)
@@ -144,7 +144,7 @@ class _ConnectorLoop:
             topics = [connector.positions_topic]
         return GroupTerms(connector.group, topics, from_start=topics, connector_id=client_id)
 
-    def _note_error(self, error: Exception, admin: Admin) -> None:
+    def _note_error(self, error: Exception, now_s: float) -> None:
         """Raises FlowlogError if no retry would help."""
         status, connector = self.status, self._connector
         what = f"{status.kind} {connector.app}/{status.name}"
@@ -157,7 +157,7 @@ class _ConnectorLoop:
             raise ConnectorError(f"{what}: {error}", hint=error.hint) from error
         if isinstance(error, FlowlogError) and not _may_pass(error):
             raise error
-        before_s, self._failed_s = self._failed_s, admin.clock.monotonic_s()
+        before_s, self._failed_s = self._failed_s, now_s
         is_repeated = self._failed_s - before_s < 3 * RETRY_PAUSE_S.longest
         self._pause_s = RETRY_PAUSE_S.after(self._pause_s if is_repeated else 0)
         if isinstance(error, RetryLaterError):
@@ -166,8 +166,6 @@ class _ConnectorLoop:
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
         log.warning("%s: %s; trying again in %g s", what, status.error, self._pause_s)
-        if isinstance(error, ClientError):
-            admin.reconnect()
 
 
 def _may_pass(error: FlowlogError) -> bool:

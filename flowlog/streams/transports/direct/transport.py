@@ -55,9 +55,13 @@ class DirectTransport(KafkaTransport):
 
 class DirectAdmin(KafkaAdmin):
     def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
+        if self._cluster.wire.pin.obstacle:  # A command finds out only with its first request.
+            return super().open_reader(is_strict=is_strict)
         return DirectPartitionReader(self.settings, is_strict=is_strict)
 
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
+        if self._cluster.wire.pin.obstacle:
+            return super().append(topic, rows)
         end_s = time.monotonic() + 2 * self.settings.timeout_s  # A silent leader uses up one limit.
         with_new_topic(self._cluster, lambda: self._cluster.partitions_of(topic))
         with closing(

@@ -54,9 +54,6 @@ class KafkaAdmin(Admin):
     def in_background(self, call: Callable[[], T]) -> Future[T]:
         return in_background(call, "flowlog-admin")
 
-    def reconnect(self) -> None:
-        self._cluster.reconnect()
-
     def partition_counts(self) -> dict[str, int]:
         return {name: len(one.partitions) for name, one in self._cluster.metadata().topics.items()}
 

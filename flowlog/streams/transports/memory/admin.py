@@ -52,9 +52,6 @@ class MemoryAdmin(Admin):
             future.set_exception(error)
         return future
 
-    def reconnect(self) -> None:
-        """It has no connections."""
-
     def refuse_hidden(self, names: Collection[str]) -> None:
         """It has no ACLs."""
 

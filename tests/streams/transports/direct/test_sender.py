@@ -125,8 +125,8 @@ class Site:
         return [message.value() for message in self.messages(topic)]
 
     def committed(self):
-        with closing(KafkaAdmin(self.cluster)) as view:
-            return [(one.offset, one.metadata) for one in view.commits(self.name, [(self.name, 0)])]
+        view = KafkaAdmin(self.cluster)
+        return [(one.offset, one.metadata) for one in view.commits(self.name, [(self.name, 0)])]
 
     def refuse(self, api_key, error):
         """The next request gets this error, and the broker does not see it."""
