@@ -271,7 +271,7 @@ def test_commits_of_a_later_release_are_refused_and_kept(shop):
 def test_a_version_log_of_a_later_release_is_refused(shop):
     versions = VersionLog(admin_of(shop.cluster), shop.name)
     assert versions.propose(versions.versions.then())
-    with RecordWriter(shop.cluster, versions.topic) as writer:
+    with RecordWriter(shop.cluster, versions.part.topic) as writer:
         writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"3"),)))
     with pytest.raises(FlowlogError, match="has format 3"):
         versions.refresh()

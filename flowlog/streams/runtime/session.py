@@ -12,6 +12,7 @@ from typing import Final, Self
 
 from flowlog.streams.control.app_topics import AppTopics
 from flowlog.streams.control.matches import MatchWatch
+from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Clock, GroupTerms, Transport
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runnable import RunnableApp
@@ -121,7 +122,12 @@ class Session:
         if self._connectors is not None and self.links.guard.role.is_live:
             self._connectors.follow(self._transport, self.links.app, self.committer.address)
         if self.has_joined or self._snapshots is None:
-            self.loop.step()
+            try:
+                self.loop.step()
+            except StateError as error:
+                if error.code == "TOPIC_DELETED":  # A rebuild may have ended during a long pause.
+                    self.links.guard.check()
+                raise
         else:
             self.watchdog.note_poll()
             self.links.guard.poll()

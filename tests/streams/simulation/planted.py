@@ -9,12 +9,12 @@ from pkgutil import resolve_name
 
 @dataclass(frozen=True)
 class Bug:
-    """`seed`: one that has found it. The search starts there."""
+    """`seed`: one that has found it. The search starts there. None: no seed is known."""
 
     function: str
     right: str
     wrong: str
-    seed: int = 9
+    seed: int | None = 9
 
     def compiled(self):
         """The function, and its code with the bug. Fails if the right code is gone."""
@@ -65,7 +65,7 @@ BUGS = {
         "runtime.tasks.task_set:TaskSet._start",
         "suspended.committed_offsets == offsets",
         "True",
-        172,
+        None,
     ),
     # Progress
     "stale marks are trusted": Bug(

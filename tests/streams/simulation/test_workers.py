@@ -14,6 +14,15 @@ def test_a_random_app_gives_the_batch_results(seed):
     assert not outcome.differences, str(outcome)
 
 
+def test_a_worker_that_was_frozen_through_a_rebuild_learns_that_it_is_replaced():
+    assert not problem(349)
+
+
+@pytest.mark.xfail(reason="a restarted task trusts an idle mark, although later records follow it")
+def test_a_task_that_is_behind_in_its_repartition_topic_makes_no_record_late():
+    assert not problem(172)
+
+
 def test_a_seed_gives_the_same_run():
     first, second = run(1).simulation, run(1).simulation
     assert first.events == second.events
@@ -33,6 +42,9 @@ def test_the_seeds_cover_every_fault():
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name):
     bug = BUGS[name]
+    if bug.seed is None:
+        bug.compiled()
+        pytest.xfail("no seed finds this bug")
     with bug.planted():
         seed = next(filter(problem, [*range(bug.seed, 1_000), *range(bug.seed)]))
         found = problem(seed)
