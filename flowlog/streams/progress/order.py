@@ -90,6 +90,7 @@ class TopicOrder:
     def clear(self) -> None:
         """The buffer is dropped, with the marks in it."""
         self.received.restore_finished(self.processed.pack_finished())
+        self.received.catch_up_to(self.processed.unread_end)
         self._last_offset = self._latest_ms = -1
 
     def note_mark(self, mark: Any) -> tuple[int, int]:

@@ -165,6 +165,29 @@ class TaskProgress:
             self.marks.reset()
         self.upstream.doubt(behind, end_offsets)
 
+    def catch_up_to(self, end_offsets: Mapping[str, int]) -> None:
+        """Wait for all writers of these repartition topics until the task has read this far.
+
+        While the task was away, an idle writer may have had a backlog, and finished it.
+        """
+        for topic, end_offset in end_offsets.items():
+            if end_offset > self.processed_offset(topic):
+                self.upstream.catch_up_to(topic, end_offset)
+                self._note_fetched(topic)
+
+    def _note_fetched(self, topic: str) -> None:
+        """Records stop waiting once the marks of `catch_up_to` are received."""
+        if order := self.upstream.orders.get(topic):
+            order.received.note_offset(self.inputs[topic].fetched_offset)
+
+    def _note_processed(self) -> None:
+        """Stream time stops waiting once those marks are processed."""
+        for topic, writers in self.upstream.writers.items():
+            if writers.unread_end and writers.note_offset(self.processed_offset(topic)):
+                self.needs_commit |= self.marks.has_unreported_end
+                if self.upstream.time is not None:
+                    self.advance_to(self.upstream.time.follow_marks())
+
     # What the client says
 
     def add(self, topic: str, messages: Sequence[Any], now_s: float) -> None:
@@ -177,10 +200,12 @@ class TaskProgress:
         self.needs_commit |= self.marks.is_waking
         self.finished = 0
         self.inputs[topic].note_arrival(messages[-1].offset() + 1, now_s)
+        self._note_fetched(topic)
 
     def note_end(self, topic: str, end_offset: int) -> bool:
         """See `InputProgress.note_end`."""
         is_end = self.inputs[topic].note_end(end_offset)
+        self._note_fetched(topic)
         self.needs_commit |= is_end and self.marks.has_unreported_end
         return is_end
 
@@ -246,6 +271,7 @@ class TaskProgress:
 
     def note_time(self, now_s: float, *, is_restoring: bool) -> None:
         """The part of `check` that advances stream time, and times out silent writers."""
+        self._note_processed()
         self.marks.note_time(now_s)
         for topic, one in self.inputs.items():
             if one.lag_s > TIMING.patience_s and one.received_offset <= one.end_offset:
@@ -335,6 +361,7 @@ class TaskProgress:
 
     def note_commit(self, polls: Polls, now_s: float) -> None:
         """A commit begins: its marks say how old the task's view of its input is."""
+        self._note_processed()
         self.marks.since_poll_s = now_s - polls.polled_s(self._plan.task, self.inputs)
 
     def write_marks(self) -> None:

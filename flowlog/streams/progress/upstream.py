@@ -28,8 +28,8 @@ _HINTS: Final = {
     " filtered out?",
 }
 _OVERFLOW: Final = (
-    "task %s cannot hold more records of %s while it waits for a slower partition, so it processes"
-    " some out of order"
+    "task %s cannot hold more records of %s while it waits for a slower partition, so it may"
+    " process some out of order"
 )
 
 
@@ -169,6 +169,12 @@ class Upstream:
                 self.writers[topic].doubt(number, end_offsets.get(topic, 0))
                 if topic in self.orders:
                     self.orders[topic].received.doubt(number, end_offsets.get(topic, 0))
+
+    def catch_up_to(self, topic: str, end_offset: int) -> None:
+        """See `Writers.catch_up_to`."""
+        self.writers[topic].catch_up_to(end_offset)
+        if topic in self.orders:
+            self.orders[topic].received.catch_up_to(end_offset)
 
     def check(
         self, now_s: float, inputs: AllInputs, *, is_held: bool, is_restoring: bool

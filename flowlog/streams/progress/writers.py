@@ -11,6 +11,7 @@ marks that were processed decide stream time.
     mark HOLDING                   waits for it    EVERYTHING
     mark IDLE                      passes it       EVERYTHING
     `doubt`: it has a backlog      waits for it    nothing; older marks count as BEHIND
+    `catch_up_to`: unread marks    waits for all   the writer's stream time
     `wake`: its loop has input     waits for it    as before
     `note_stalls`: it fell silent  as before       the timestamp of its last mark
     `give_up`                      as before       EVERYTHING, until its next mark
@@ -21,7 +22,7 @@ The last two follow the one timeout, `wait_for`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
@@ -84,6 +85,8 @@ class Writers:
     def __init__(self, count: int, absent: Collection[int] = ()) -> None:
         """`absent`: numbers that no task has now. They are idle, whatever their last marks say."""
         self.absent = absent
+        self.unread_end = 0
+        """If not 0, marks below this offset are still to come, and may revoke the earlier ones."""
         self.rows = [
             Writer(Activity.IDLE, until_ms=EVERYTHING) if number in absent else Writer()
             for number in range(count)
@@ -92,7 +95,7 @@ class Writers:
 
     def _sum_up(self) -> None:
         until_ms, slowest_ms, latest_ms, activities = EVERYTHING, None, -1, []
-        for row in self.rows:
+        for row in self._rows_as_behind() if self.unread_end else self.rows:
             if row.until_ms < until_ms:
                 until_ms = row.until_ms
             if row.time_ms > latest_ms:
@@ -111,6 +114,11 @@ class Writers:
         self.has_holding = Activity.HOLDING in activities
         self.has_busy = Activity.BUSY in activities
         """Whether a writer will send another mark even without new input."""
+
+    def _rows_as_behind(self) -> Iterator[Writer]:
+        for number, row in enumerate(self.rows):
+            until_ms = row.time_ms if row.until_ms == EVERYTHING else row.until_ms
+            yield row if number in self.absent else Writer(Activity.BUSY, row.time_ms, until_ms)
 
     def where(self, is_wanted: Callable[[Writer], bool]) -> list[int]:
         """The numbers of some writers that exist."""
@@ -149,6 +157,17 @@ class Writers:
         row.stale_below, row.is_doubted = end_offset, True
         row.activity, row.until_ms = Activity.BUSY, -1
         self._sum_up()
+
+    def catch_up_to(self, end_offset: int) -> None:
+        """No writer counts as idle or at its end until `note_offset` reaches this offset."""
+        self.unread_end = end_offset
+        self._sum_up()
+
+    def note_offset(self, next_offset: int) -> bool:
+        """All marks below this offset are applied; return whether that ends `catch_up_to`."""
+        if has_caught_up := 0 < self.unread_end <= next_offset:
+            self.catch_up_to(0)
+        return has_caught_up
 
     def wake(self, time_ms: int) -> None:
         """Wait again for the writers that have not reached this time: they get more to send."""

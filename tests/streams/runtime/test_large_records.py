@@ -85,7 +85,7 @@ def test_large_records_do_not_pile_up_behind_a_slow_writer(start, caplog):
         for _ in range(2):
             run.step(after_s=0.21)
     assert 0.9 * most < task.inputs.waiting(part[0]) < 1.1 * most
-    assert "processes some out of order" in caplog.text
+    assert "may process some out of order" in caplog.text
 
 
 def test_a_rebuild_holds_large_records_only_up_to_the_limit(start):

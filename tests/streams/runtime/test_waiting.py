@@ -404,6 +404,20 @@ def test_a_doubted_writer_is_waited_for_even_by_a_task_that_has_long_been_idle(s
         assert task.expects_records() == is_awaited
 
 
+def test_after_a_start_time_passes_no_idle_writer_before_the_earlier_marks_are_read(start):
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="keyed").count(name="seen", window=fl.tumbling(10))
+    part = ("app-keyed-repartition", 0)
+    run = start(app, part)
+    [task] = run.tasks.values()
+    task.progress.catch_up_to({part[0]: 3})
+    for writer, time_ms, expected_ms in (1, 5, -1), (0, 90, 5), (1, 50, 90):
+        run.write(part, row=(None, pack_mark(writer, time_ms, IDLE), time_ms, None, None))
+        for _ in range(3):
+            run.step(after_s=TIMING.settle_s)
+        assert task.stream_time_ms == expected_ms
+
+
 def test_a_topic_that_was_not_fetched_yet_is_not_complete(start):
     run = start(joining())
     run.assign(FIRST, OTHER)

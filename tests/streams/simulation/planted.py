@@ -69,7 +69,10 @@ BUGS = {
     ),
     # Progress
     "stale marks are trusted": Bug(
-        "runtime.tasks.backlogs:detect_backlogs", "task.progress.doubt(behind, own)", "pass", 85
+        "runtime.tasks.backlogs:detect_backlogs", "doubt(behind, ", "doubt((), ", 85
+    ),
+    "an idle mark is trusted although later marks are unread": Bug(
+        "progress.writers:Writers.catch_up_to", "= end_offset", "= 0", 172
     ),
     "an open transaction counts as the end of the input": Bug(
         "progress.input_progress:InputProgress.sample",

@@ -18,7 +18,6 @@ def test_a_worker_that_was_frozen_through_a_rebuild_learns_that_it_is_replaced()
     assert not problem(349)
 
 
-@pytest.mark.xfail(reason="a restarted task trusts an idle mark, although later records follow it")
 def test_a_task_that_is_behind_in_its_repartition_topic_makes_no_record_late():
     assert not problem(172)
 

@@ -4,6 +4,9 @@ Marks in a repartition topic report its writers' progress; see `Writers`. A work
 was down overnight, could not retract its last mark, which said it had no more input. So a starting
 task checks the other tasks' offsets, and distrusts the marks of any task with a backlog until that
 task writes new ones. A running task does the same for idle writers; see `IdleWriters`.
+
+A writer may also have finished its backlog while the task was away. Its last mark is then true, but
+the earlier ones are not, so the task waits for all writers until it has read what is there now.
 """
 
 from __future__ import annotations
@@ -52,11 +55,13 @@ def detect_backlogs(
         for partition in range(partition_counts[topic])
     ]
     repartition_ends: Mapping[Partition, int] = {}
+    written_ends: Mapping[Partition, int] = {}
     try:
         # First, so that later marks are trusted.
         repartition_ends = admin.stable_offsets(repartitions)
         entries = admin.commits(topology.app, [(part.topic, part.number) for part in read])
         ends = admin.stable_offsets(read)
+        written_ends = admin.end_offsets(repartitions)  # Last, to cover all of these commits.
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
         more = {part for part, end in ends.items() if end > committed.get(part, 0)}
     except ClientError as error:
@@ -68,12 +73,13 @@ def detect_backlogs(
         more = set(read)
     behind = tasks_behind(topology, partition_counts, lambda *part: Partition(*part) in more)
     for task in tasks:
-        own = {
-            part.topic: end
-            for part, end in repartition_ends.items()
-            if part.number == task.partition
-        }
-        task.progress.doubt(behind, own)
+        task.progress.doubt(behind, _own_ends(task, repartition_ends))
+        task.progress.catch_up_to(_own_ends(task, written_ends))
+
+
+def _own_ends(task: Task, ends: Mapping[Partition, int]) -> dict[str, int]:
+    parts = (Partition(topic, task.partition) for topic in task.progress.upstream.topics)
+    return {part.topic: ends[part] for part in parts if part in ends}
 
 
 def tasks_behind(

@@ -69,9 +69,8 @@ def test_marks_from_before_a_backlog_are_not_trusted(committed: int | None, is_h
     sandbox.start()
     sandbox.run()  # all say that they have nothing more
     sandbox.write("customers", (b"ada", b'"Ada"', 7, None, None), partition=1)
-    detect_backlogs(
-        Mock(stable_offsets=ends, commits=entries), sandbox.topology, COUNTS, sandbox.running()
-    )
+    admin = Mock(stable_offsets=ends, end_offsets=ends, commits=entries)
+    detect_backlogs(admin, sandbox.topology, COUNTS, sandbox.running())
     sandbox.run(commit=False)
     assert any(one.inputs.is_held for one in sandbox.running().values()) == is_held
     sandbox.close()
