@@ -15,9 +15,16 @@ from flowlog.acls import Operation as Op
 from flowlog.acls import Resource as On
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.streams.control.control_log import ControlLog
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.runtime.version_guard import VersionGuard
+from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.transports.direct.transport import DirectTransport, admin_of
 from tests.broker.gate.users import GUARDED, allow, deny
 from tests.broker.security.secured import PASSWORDS, Keys
 
@@ -125,3 +132,38 @@ def test_a_reset_spares_the_topics_of_an_app_whose_group_is_hidden(as_alice, gra
     code, _, err = as_alice("app reset shop -y")
     assert code == 0, err
     assert {name for name in cluster.topic_names() if name.startswith("shop")} == theirs
+
+
+@pytest.fixture
+def alice(cluster, grant):
+    """Her transport. She may do everything until a test denies it."""
+    grant(allow("alice", Op.ALL, On.GROUP, "*"), allow("alice", Op.ALL, On.TOPIC, "*"))
+    return DirectTransport(ClientSettings(cluster.settings.bootstrap, login("alice"), timeout_s=60))
+
+
+def counting(name, version):
+    app = fl.App(name, version=version)
+    app.topic("in", value=int).count(name="sums")
+    return app.topology()
+
+
+def test_a_hidden_version_log_does_not_make_version_1_live(alice, as_alice, grant, cluster, caplog):
+    create(cluster, "till.v2-sums-changelog")
+    VersionLog(admin_of(cluster), "till").propose(Versions().settled(live=2))
+    grant(deny("alice", Op.ALL, On.TOPIC, "till.versions"))
+    VersionGuard(alice, alice.open_admin(), counting("till", 1)).check()
+    assert "the ACLs hide topic till.versions" in caplog.text
+    with pytest.raises(ClientError, match=r"Describe on topic 'till\.versions'"):
+        Rebuild(alice.open_admin(), counting("till", 2), None, print).abort()
+    assert "Describe on topic 'till.versions'" in as_alice("app reset till -y")[2]
+    assert "till.v2-sums-changelog" in cluster.topic_names()
+
+
+def test_a_control_log_that_becomes_hidden_is_not_forgotten(alice, grant):
+    log = ControlLog(alice.open_admin(), "notes", int)
+    log.append(7)
+    log.read()
+    grant(deny("alice", Op.ALL, On.TOPIC, "notes"))
+    with pytest.raises(ClientError, match="Describe on topic 'notes'"):
+        log.read()
+    assert log.entries == [7]

@@ -37,7 +37,22 @@ class ControlLog(Generic[E]):
     Its methods raise `ClientError`, and `NewerFormatError` for an entry of a later release.
     """
 
-    def __init__(self, admin: Admin, topic: str, kind: type[E], codec: Any = msgspec.json) -> None:
+    def __init__(
+        self,
+        admin: Admin,
+        topic: str,
+        kind: type[E],
+        codec: Any = msgspec.json,
+        *,
+        refuses_hidden: bool = False,
+    ) -> None:
+        """`refuses_hidden`: raise NOT_ALLOWED if ACLs hide the topic.
+
+        Otherwise a hidden topic counts as missing, unless it was seen before: most apps never have
+        it, and their users may lack the right to ask.
+        """
+        self.is_hidden = False
+        self._refuses_hidden = refuses_hidden
         self.part = Partition(topic, 0)
         self.entries: list[E] = []
         self.next_offset = 0
@@ -100,11 +115,14 @@ class ControlLog(Generic[E]):
 
     def _describe(self) -> Mapping[str, TopicIdentity]:
         try:
-            return self._admin.describe_topics([self.part.topic])
+            found = self._admin.describe_topics([self.part.topic])
         except ClientError as error:
-            if error.code != NOT_ALLOWED:  # Most apps never have the topic, nor rights for it.
+            if error.code != NOT_ALLOWED or self._refuses_hidden or self._topic_id is not None:
                 raise
+            self.is_hidden = True
             return {}
+        self.is_hidden = False
+        return found
 
     def _note_topic(self, found: Mapping[str, TopicIdentity]) -> None:
         topic_id = next((one.topic_id for one in found.values()), None)

@@ -38,7 +38,7 @@ class AppLetters:
         self._admin = admin
         if missing := set(topics) - admin.describe_topics(topics).keys():
             raise topic_not_found(min(missing), admin.partition_counts())
-        self._log = LetterLog(admin, app)
+        self._log = LetterLog(admin, app, refuses_hidden=True)
         self._unread: dict[str, State] = {}
         """Its own requests, by letter, while an open transaction before them hides them."""
         self._unread_end = 0
@@ -93,9 +93,7 @@ class AppLetters:
     def _read_log(self) -> bool:
         """Whether it has grown."""
         before = self._log.next_offset
-        if not self._log.read().next_offset:
-            self._admin.refuse_hidden([self._log.part.topic])
-        if self._log.next_offset >= self._unread_end:
+        if self._log.read().next_offset >= self._unread_end:
             self._unread.clear()
         return self._log.next_offset != before
 

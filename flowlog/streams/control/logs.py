@@ -18,9 +18,9 @@ from .control_log import ControlLog
 class VersionLog(ControlLog[Versions]):
     """`stored.versions` says what its entries mean."""
 
-    def __init__(self, admin: Admin, app: str) -> None:
+    def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         """`app`: the name without a version."""
-        super().__init__(admin, f"{app}.versions", Versions)
+        super().__init__(admin, f"{app}.versions", Versions, refuses_hidden=refuses_hidden)
         self.versions = Versions()
 
     def take(self, offset: int, entry: Versions) -> None:
@@ -38,8 +38,10 @@ class VersionLog(ControlLog[Versions]):
 class LetterLog(ControlLog[Entry]):
     """`dead_letters` says what its entries mean."""
 
-    def __init__(self, admin: Admin, app: str) -> None:
-        super().__init__(admin, replay_topic(app), Entry, msgspec.msgpack)
+    def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
+        super().__init__(
+            admin, replay_topic(app), Entry, msgspec.msgpack, refuses_hidden=refuses_hidden
+        )
         self.replays = ReplayLog()
 
     def take(self, offset: int, entry: Entry) -> None:

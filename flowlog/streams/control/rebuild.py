@@ -25,6 +25,7 @@ from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.names import (
     application_id,
     cron_topic,
+    failure_topic,
     name_and_version,
     reset_topic,
 )
@@ -80,7 +81,7 @@ class Rebuild:
         self._report = report
         self.app, self.version = name_and_version(topology.app)
         self._clocks = [node.name for _, node in topology.stores() if node.is_clock]
-        self._log = VersionLog(admin, self.app)
+        self._log = VersionLog(admin, self.app, refuses_hidden=True)
         self._name = uuid4().hex
         self._disagreement_count = 0
         self._try_count = 0
@@ -338,7 +339,9 @@ class Rebuild:
 
     def _inventory(self, app: str) -> Inventory:
         inventory = take_inventory(self._admin, app)
-        self._admin.refuse_hidden(inventory.unlisted_topics)
+        self._admin.refuse_hidden(
+            {*inventory.unlisted_topics, reset_topic(app), failure_topic(app)}
+        )
         return inventory
 
     def _open_letters(self, live: str) -> list[Letter]:

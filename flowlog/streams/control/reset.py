@@ -92,7 +92,9 @@ def survey_reset(
 ) -> ResetFacts:
     """Ask the cluster; nothing changes. `app`: the application id."""
     name, inventory = name_and_version(app)[0], take_inventory(admin, app, topology)
-    live = application_id(name, VersionLog(admin, name).refresh().live) if topology else app
+    # Also without the code: the caller has then taken `app` from this log.
+    versions = VersionLog(admin, name, refuses_hidden=True).refresh()
+    live = application_id(name, versions.live) if topology else app
     admin.refuse_hidden(inventory.unlisted_topics)
     attempts = read_attempts(admin, app)
     read = {topic for topic, _ in inventory.positions} | _own_inputs(inventory, attempts, topology)

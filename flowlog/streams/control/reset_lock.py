@@ -45,7 +45,7 @@ class Attempt(msgspec.Struct, frozen=True):
 
 def read_attempts(admin: Admin, app: str) -> list[Attempt]:
     """The records of the reset topic; none if no reset is under way."""
-    return ControlLog(admin, reset_topic(app), Attempt).read().entries
+    return ControlLog(admin, reset_topic(app), Attempt, refuses_hidden=True).read().entries
 
 
 class ResetLock:

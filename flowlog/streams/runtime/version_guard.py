@@ -15,6 +15,7 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
+from flowlog.client.permissions import grant_app_command
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.app_topics import AppTopics
 from flowlog.streams.control.logs import VersionLog
@@ -175,6 +176,14 @@ class VersionGuard:
             ClientError: the cluster does not respond.
         """
         versions = self._log.refresh()
+        if self._log.is_hidden:
+            log.warning(
+                "the ACLs hide topic %s, so this worker cannot tell whether a rebuild has replaced"
+                " its version. An administrator can grant all that the app needs: %s",
+                self._log.part.topic,
+                grant_app_command(self._transport.settings.user),
+                extra=RARELY,
+            )
         if versions.live < self._version != versions.next:
             live = application_id(self._app, versions.live)
             if not self._admin.positions(live):  # it has never run, or was reset
