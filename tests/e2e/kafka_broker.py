@@ -147,15 +147,19 @@ class KafkaNode(BrokerProcess):
             context.wrap_socket(plain, server_hostname="127.0.0.1").close()
 
 
+def _both_roles(node_id: int, port: int, controller_port: int, voters: str) -> dict[str, str]:
+    return {
+        "node.id": str(node_id),
+        "process.roles": "broker,controller",
+        "controller.quorum.voters": voters,
+        "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}",
+    }
+
+
 def single_node(folder: Path, properties: Mapping[str, str], version: str = NEWEST) -> KafkaNode:
     """A Kafka that is its own controller. It is not started yet."""
     port, controller_port = free_ports(2)
-    own = {
-        "node.id": "1",
-        "process.roles": "broker,controller",
-        "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
-        "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller_port}",
-    }
+    own = _both_roles(1, port, controller_port, f"1@127.0.0.1:{controller_port}")
     for topic in "offsets.topic", "transaction.state.log", "share.coordinator.state.topic":
         own |= {
             f"{topic}.{name}": "1" for name in ("num.partitions", "replication.factor", "min.isr")
@@ -163,6 +167,20 @@ def single_node(folder: Path, properties: Mapping[str, str], version: str = NEWE
     node = KafkaNode(folder, own | dict(properties), fetched_distribution(version))
     node.port = port
     return node
+
+
+class KafkaCluster(ClusterProcess):
+    """Three nodes of Apache Kafka, each a broker and a controller."""
+
+    def __init__(self, folder: Path, properties: Mapping[str, str]) -> None:
+        super().__init__(folder, count=0)
+        free = iter(free_ports(6))
+        ports = {node_id: (next(free), next(free)) for node_id in (1, 2, 3)}
+        voters = ",".join(f"{node_id}@127.0.0.1:{pair[1]}" for node_id, pair in ports.items())
+        for node_id, pair in ports.items():
+            own = {**REPLICATED, **properties, **_both_roles(node_id, *pair, voters)}
+            node = KafkaNode(folder / str(node_id), own, fetched_distribution())
+            node.port, self.brokers[node_id] = pair[0], node
 
 
 class MixedCluster(ClusterProcess):

@@ -14,7 +14,8 @@ import tempfile
 from pathlib import Path
 
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.kill.brokers import ApacheKafka, KillableBroker
+from tests.e2e.kafka_broker import KafkaCluster
+from tests.e2e.kill.brokers import ApacheKafka, KillableBroker, KillableCluster
 from tests.e2e.streams_chaos.rounds import BROKER, kill_under_load
 
 
@@ -28,6 +29,7 @@ def main() -> int:
     parser.add_argument("--standbys", action=argparse.BooleanOptionalAction, default=True)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--processing", default="exactly_once")
+    parser.add_argument("--cluster", choices=("flowlog", "kafka"), help="on three brokers instead")
     parser.add_argument("--kafka-script", type=Path, help="on an Apache Kafka instead")
     parser.add_argument("--kafka-port", type=int, default=19092)
     options = parser.parse_args()
@@ -37,8 +39,11 @@ def main() -> int:
         broker: KillableBroker = BrokerProcess(Path(folder) / "broker", BROKER)
         if options.kafka_script:
             broker = ApacheKafka(options.kafka_script, options.kafka_port)
-        broker.start()
+        elif options.cluster:
+            nodes = KafkaCluster(Path(folder), BROKER) if options.cluster == "kafka" else None
+            broker = KillableCluster(Path(folder), options.seed, BROKER, cluster=nodes)
         try:
+            broker.start()
             wrong = kill_under_load(
                 broker,
                 Path(folder),
