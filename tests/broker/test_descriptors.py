@@ -18,8 +18,8 @@ from flowlog.broker import descriptors
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.server import BrokerServer
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.faulty_files import FaultyFiles
 from tests.broker.local_broker import LocalBroker
+from tests.fakes.faulty_files import FaultyFiles
 
 from .disk_client import create, fetch, produce, read
 from .few_descriptors import OPEN_FILES

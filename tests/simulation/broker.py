@@ -58,9 +58,9 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.faulty_files import FaultyFiles
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire.fetch import FetchPartition, FetchRequest, FetchTopic
+from tests.fakes.faulty_files import FaultyFiles
+from tests.fakes.files import MemoryFiles
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import ClusterWorld

@@ -16,8 +16,8 @@ from flowlog.broker.controller.reassignment import decide_reassignment
 from flowlog.broker.raft.machine import RaftMachine
 from flowlog.broker.replication.partition import Partition
 from flowlog.records.batch import RecordBatchView, iter_batches
-from flowlog.testing.files import MemoryFiles
 from tests.broker.raft.world import Node, World
+from tests.fakes.files import MemoryFiles
 from tests.simulation.broker import REPLICAS, TICK_MS, TOPIC, TOPIC_ID, Produced, SimulatedBroker
 
 STEPS: Final = 30

@@ -30,7 +30,7 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 TOPIC_ID = UUID(int=7)
 LAG_MAX_MS = 1_000

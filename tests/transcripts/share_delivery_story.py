@@ -49,7 +49,7 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.clock import EventLoopClock
+from tests.fakes.clock import EventLoopClock
 
 from ..broker.share_partitions.memory_persister import MemoryPersister
 

@@ -9,7 +9,7 @@ import pytest
 import trio.testing
 
 from flowlog.broker.storage.log_directory import LogDirectory
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 from .replaying import compare, replay_async, stories
 from .share_delivery_story import ShareDeliveryStory

@@ -20,7 +20,7 @@ from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.faulty_files import FaultyFiles
+from tests.fakes.faulty_files import FaultyFiles
 
 pytestmark = pytest.mark.anyio
 

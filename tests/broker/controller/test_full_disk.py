@@ -28,7 +28,7 @@ from flowlog.broker.node import Node
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 CONFIG = BrokerConfig.from_properties({"log.dirs": "/data"})
 NEED_ROOM: Final = ("write", "sync", "make", "rename", "sync_dir")

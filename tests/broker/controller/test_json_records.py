@@ -35,7 +35,7 @@ from flowlog.broker.storage.partition_log import AppendOrigin
 from flowlog.errors import FlowlogError, StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 CLICKS, GONE = UUID(int=7), UUID(int=8)
 PARTITION = '1 {"type":"partition","topic_id":"%s","partition":%d,"replicas":[1],"isr":[1],"leader":1,"leader_epoch":2,"partition_epoch":3}'

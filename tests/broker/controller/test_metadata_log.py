@@ -14,7 +14,7 @@ from flowlog.broker.storage.files.names import directory_name
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import FlowlogError
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 ME = Voter(1, uuid.UUID(int=300), (VoterEndpoint("CONTROLLER", "::1", 9093),))
 

@@ -46,7 +46,7 @@ from flowlog.broker.controller.snapshot import (
 )
 from flowlog.errors import StorageError
 from flowlog.records.batch import iter_batches
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 CLICKS, GONE = UUID(int=7), UUID(int=8)
 ENDPOINTS = (BrokerEndpoint("PLAINTEXT", "::1", 9092), BrokerEndpoint("INTERNAL", "::1", 9093))

@@ -22,7 +22,7 @@ from flowlog.broker.controller.records import (
     RemoveAccessControlEntryRecord,
 )
 from flowlog.errors import ConfigError, KafkaError
-from flowlog.testing.clock import ManualClock
+from tests.fakes.clock import ManualClock
 
 from .users import allow, deny
 

@@ -32,9 +32,9 @@ from flowlog.broker.groups.requests import (
     WantedOffsets,
 )
 from flowlog.errors import KafkaError
-from flowlog.testing.clock import EventLoopClock
-from flowlog.testing.commit_log import MemoryCommitLog
 from tests.broker.share_partitions.memory_persister import MemoryPersister
+from tests.fakes.clock import EventLoopClock
+from tests.fakes.commit_log import MemoryCommitLog
 
 from .world import GROUP, RANGE
 

@@ -26,10 +26,10 @@ from flowlog.broker.handlers import (
     offset_fetch,
     sync_group,
 )
-from flowlog.testing.clock import ManualClock
-from flowlog.testing.commit_log import MemoryCommitLog
 from flowlog.wire import codec, messages
 from tests.broker.share_partitions.memory_persister import MemoryPersister
+from tests.fakes.clock import ManualClock
+from tests.fakes.commit_log import MemoryCommitLog
 
 from .world import RANGE
 

@@ -12,7 +12,7 @@ from flowlog.broker.groups.context import GroupConfig
 from flowlog.broker.groups.records.types import CommittedOffset
 from flowlog.broker.groups.requests import CommitRow, LeavingMember, MemberProtocol, WantedOffsets
 from flowlog.broker.shard_runtime.machine import CoordinatorMarker, RecordProducer
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 from .world import GROUP, World, subscription
 

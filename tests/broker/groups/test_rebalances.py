@@ -10,7 +10,7 @@ from flowlog.broker.groups.context import GroupConfig
 from flowlog.broker.groups.group import KEPT
 from flowlog.broker.groups.requests import LeavingMember, MemberProtocol
 from flowlog.broker.shard_runtime.machine import Reply
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 from .world import RANGE, World, subscription
 

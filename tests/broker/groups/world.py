@@ -31,7 +31,7 @@ from flowlog.broker.groups.requests import (
 )
 from flowlog.broker.groups.shard import GroupShard
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord, Decision, Now, Reply
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 R = TypeVar("R")
 

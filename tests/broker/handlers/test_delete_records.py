@@ -11,11 +11,11 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.storage.directory_files import LOG_STARTS
-from flowlog.testing.faulty_files import FaultyFiles
 from flowlog.wire import messages
 from tests.broker.disk_client import create, produce, read
 from tests.broker.node.test_failing_disks import serve
 from tests.broker.raw_client import RawClient
+from tests.fakes.faulty_files import FaultyFiles
 
 pytestmark = pytest.mark.anyio
 

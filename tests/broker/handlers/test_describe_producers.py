@@ -16,8 +16,8 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire import codec, messages
+from tests.fakes.files import MemoryFiles
 
 NOW_MS = 1_700_000_000_000
 

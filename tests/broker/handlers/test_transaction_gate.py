@@ -20,8 +20,8 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire.produce import ProduceRequest, ProduceTopic
+from tests.fakes.files import MemoryFiles
 
 pytestmark = pytest.mark.anyio
 

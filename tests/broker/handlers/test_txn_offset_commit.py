@@ -13,9 +13,9 @@ from flowlog.broker.groups.requests import CommitResult
 from flowlog.broker.handlers import txn_offset_commit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire import messages
 from tests.broker.replication.world import TransactionalWriter, partition_of
+from tests.fakes.files import MemoryFiles
 
 pytestmark = pytest.mark.anyio
 

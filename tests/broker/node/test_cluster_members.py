@@ -8,7 +8,7 @@ from flowlog.base.clock import SystemClock
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.node import Node
 from flowlog.errors import ConfigError
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 
 @pytest.mark.anyio

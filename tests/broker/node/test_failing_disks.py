@@ -18,10 +18,10 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.server import BrokerServer
-from flowlog.testing.faulty_files import FaultyFiles
 from flowlog.wire import messages
 from tests.broker.disk_client import create, delete, fetch, folders, produce, read
 from tests.broker.raw_client import RawClient
+from tests.fakes.faulty_files import FaultyFiles
 
 pytestmark = pytest.mark.anyio
 

@@ -25,11 +25,11 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.records.batch import RecordBatchView
 from flowlog.records.record import iter_records
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire import codec
 from flowlog.wire.endpoints import NodeEndpoint
 from flowlog.wire.fetch import FetchTopicResult, read_fetch_request, write_fetch_response
 from tests.broker.storage.conftest import NOW_MS, LogHome
+from tests.fakes.files import MemoryFiles
 
 HANDLERS = {
     api.API_KEY: api.handle for api in (vote, begin_quorum_epoch, end_quorum_epoch, fetch_snapshot)

@@ -19,8 +19,8 @@ from flowlog.broker.node import Node
 from flowlog.broker.raft.machine import Key, Position
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.errors import KafkaError, StorageError
-from flowlog.testing.clock import ManualClock
 from flowlog.wire.fetch import FetchPartition, FetchRequest
+from tests.fakes.clock import ManualClock
 
 pytestmark = pytest.mark.anyio
 

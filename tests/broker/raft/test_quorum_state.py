@@ -11,7 +11,7 @@ from flowlog.broker.raft.machine import Key, State
 from flowlog.broker.raft.quorum_state import StateFile, decode_state, encode_state
 from flowlog.broker.storage.files.file_system import read_file, write_file
 from flowlog.broker.storage.files.names import COMMITTED_OFFSET
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 STATIC = {"clusterId": "", "appliedOffset": 0, "currentVoters": [], "data_version": 0}
 DYNAMIC = {"votedDirectoryId": "A" * 22, "data_version": 1}

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from flowlog.broker.storage.log_directory import LogDirectory
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 
 @pytest.fixture

@@ -19,7 +19,6 @@ from flowlog.broker.replication.fetch_sessions import (
     FetchSessions,
 )
 from flowlog.errors import KafkaError
-from flowlog.testing.clock import ManualClock
 from flowlog.wire.fetch import (
     FetchPartition,
     FetchPartitionResult,
@@ -28,6 +27,7 @@ from flowlog.wire.fetch import (
     FetchTopicResult,
     ForgottenTopic,
 )
+from tests.fakes.clock import ManualClock
 
 
 def a_request(

@@ -28,11 +28,11 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.clock import ManualClock
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire import codec, messages
 from flowlog.wire.fetch import HIGH_WATERMARK_UNSUPPORTED
 from flowlog.wire.primitives import Buffer
+from tests.fakes.clock import ManualClock
+from tests.fakes.files import MemoryFiles
 from tests.transcripts import replaying
 
 pytestmark = pytest.mark.anyio

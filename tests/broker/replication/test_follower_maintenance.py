@@ -13,9 +13,9 @@ from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.replication.partitions import Followed
 from flowlog.broker.storage.log_config import LogConfig
-from flowlog.testing.clock import ManualClock
 from tests.broker.replication.test_partitions import CLICKS, ME, OTHER, Broker
 from tests.broker.storage.small_logs import abort
+from tests.fakes.clock import ManualClock
 
 pytestmark = pytest.mark.anyio
 

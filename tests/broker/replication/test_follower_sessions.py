@@ -27,9 +27,9 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.records.batch import iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.clock import ManualClock
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic
+from tests.fakes.clock import ManualClock
+from tests.fakes.files import MemoryFiles
 
 pytestmark = pytest.mark.anyio
 

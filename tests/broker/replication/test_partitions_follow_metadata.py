@@ -51,7 +51,7 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 from .world import run_at_once
 

@@ -12,7 +12,7 @@ from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.records import ConfigRecord, PartitionRecord, TopicRecord
 from flowlog.broker.replication.throttle import Throttle
 from flowlog.errors import ConfigError
-from flowlog.testing.clock import ManualClock
+from tests.fakes.clock import ManualClock
 
 REPLICAS, RATE = "leader.replication.throttled.replicas", "leader.replication.throttled.rate"
 

@@ -11,9 +11,9 @@ from flowlog.broker.shard_runtime.machine import (
 from flowlog.broker.shard_runtime.partition_commit_log import PartitionCommitLog
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
-from flowlog.testing.clock import ManualClock
-from flowlog.testing.files import MemoryFiles
 from tests.broker.replication.world import partition_of
+from tests.fakes.clock import ManualClock
+from tests.fakes.files import MemoryFiles
 
 
 def test_records_and_the_ends_of_transactions_are_read_as_they_were_written() -> None:

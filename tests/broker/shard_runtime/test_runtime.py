@@ -17,8 +17,8 @@ from flowlog.broker.shard_runtime.machine import CoordinatorRecord, Decision, No
 from flowlog.broker.shard_runtime.runtime import REPLAY_SLICE, ShardRuntime
 from flowlog.broker.shard_runtime.shards import Shards
 from flowlog.errors import KafkaError
-from flowlog.testing.clock import EventLoopClock
-from flowlog.testing.commit_log import MemoryCommitLog
+from tests.fakes.clock import EventLoopClock
+from tests.fakes.commit_log import MemoryCommitLog
 
 pytestmark = pytest.mark.anyio
 

@@ -28,8 +28,8 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from tests.broker.replication.world import NOW_MS, partition_of
+from tests.fakes.files import MemoryFiles
 
 from .memory_persister import MemoryPersister
 

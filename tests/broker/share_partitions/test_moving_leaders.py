@@ -22,10 +22,10 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.clock import ManualClock
-from flowlog.testing.files import MemoryFiles
 from flowlog.wire import messages
 from tests.broker.replication.world import NOW_MS, TOPIC_ID, partition_of
+from tests.fakes.clock import ManualClock
+from tests.fakes.files import MemoryFiles
 
 from .memory_persister import MemoryPersister
 

@@ -21,7 +21,7 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import Codec, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 NOW_MS = 1_700_000_000_000
 

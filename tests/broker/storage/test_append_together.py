@@ -16,7 +16,7 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import Codec
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 from tests.wire.samples import examples
 
 PLAIN = LogConfig(

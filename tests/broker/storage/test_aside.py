@@ -21,7 +21,7 @@ from flowlog.records.batch import RecordBatchView
 from flowlog.records.builder import build_batch
 from flowlog.records.markers import ControlType, EndTransactionMarker
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 KEY = UUID(int=700), 0
 BATCH = build_batch([Record(None, b"v", (), 1)])

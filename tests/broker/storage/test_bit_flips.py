@@ -24,8 +24,8 @@ from flowlog.errors import KafkaError, StorageError
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import NOW_MS, LogHome
+from tests.fakes.files import MemoryFiles
 
 SMALL = replace(LogConfig(), segment_bytes=2000, index_interval_bytes=200)
 LEADER_EPOCH_AT = range(12, 16)

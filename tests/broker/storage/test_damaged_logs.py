@@ -20,8 +20,8 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import NOW_MS, is_refused
+from tests.fakes.files import MemoryFiles
 
 TOPIC = uuid.UUID(int=77)
 BATCH = build_batch([Record(b"k", b"value", (), NOW_MS)])

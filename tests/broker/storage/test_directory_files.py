@@ -17,9 +17,9 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.log_places import LogPlaces
 from flowlog.broker.storage.written_logs import WrittenLogs
 from flowlog.errors import ConfigError, StorageError
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import LogHome
 from tests.broker.storage.small_logs import abort, append, fail, operations
+from tests.fakes.files import MemoryFiles
 
 KEY = UUID(int=7), 0
 

@@ -11,7 +11,7 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 CONFIG = LogConfig(segment_bytes=1000, segment_ms=80, index_interval_bytes=100)
 sizes_and_times = st.tuples(st.integers(0, 200), st.integers(0, 100))

@@ -12,7 +12,7 @@ import pytest
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError, StorageError
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 pytestmark = pytest.mark.anyio
 NOW_MS = 1_700_000_000_000

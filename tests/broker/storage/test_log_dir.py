@@ -33,7 +33,7 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.errors import ConfigError, KafkaError, StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 NOW_MS = 1_700_000_000_000
 A, B = uuid.UUID(int=0xA), uuid.UUID(int=0xB)

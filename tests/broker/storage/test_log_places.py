@@ -10,7 +10,7 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 CLICKS = UUID(int=700)
 

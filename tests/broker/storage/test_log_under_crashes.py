@@ -41,8 +41,8 @@ from flowlog.errors import FlowlogError, KafkaError
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import is_refused
+from tests.fakes.files import MemoryFiles
 
 TOPIC_ID = uuid.UUID(int=9)
 NOW_MS = 1_700_000_000_000

@@ -15,7 +15,7 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records.batch import Codec, RecordBatchView, iter_batches
 from flowlog.records.record import iter_records
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 from tests.records.malformed import changed
 
 NOW_MS = 1_700_000_000_000

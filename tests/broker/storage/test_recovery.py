@@ -16,8 +16,8 @@ from flowlog.broker.storage.segment.survey import SegmentSurvey
 from flowlog.errors import StorageError
 from flowlog.records.batch import iter_batches
 from flowlog.records.markers import ControlType, EndTransactionMarker
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import is_refused
+from tests.fakes.files import MemoryFiles
 
 NOW_MS = 1_700_000_000_000
 MakeBatch = Callable[..., bytes]

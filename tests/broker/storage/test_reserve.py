@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from flowlog.broker.storage.reserve import FREE_BYTES_MIN, SIZE_BYTES, Reserve
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 
 class Disk(MemoryFiles):

@@ -19,7 +19,7 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import Codec, RecordBatchView
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 NOW_MS = 1_700_000_000_000
 

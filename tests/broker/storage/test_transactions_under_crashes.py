@@ -47,7 +47,7 @@ from flowlog.records.batch import NO_SEQUENCE, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.markers import ControlType, EndTransactionMarker, read_end_marker
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 from .committed import committed_records
 

@@ -22,8 +22,8 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.written_logs import WRITTEN_LOGS
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import is_refused
+from tests.fakes.files import MemoryFiles
 
 NOW_MS: Final = 1_700_000_000_000
 BATCH: Final = build_batch([Record(b"k", b"v" * 100, (), NOW_MS)])

@@ -23,8 +23,8 @@ from flowlog.broker.transactions.transaction import (
     TransactionState,
 )
 from flowlog.errors import KafkaError
-from flowlog.testing.clock import EPOCH_MS, EventLoopClock
-from flowlog.testing.commit_log import MemoryCommitLog
+from tests.fakes.clock import EPOCH_MS, EventLoopClock
+from tests.fakes.commit_log import MemoryCommitLog
 
 A, B = ("a", 0), ("b", 0)
 TIMEOUT_MS = 10_000

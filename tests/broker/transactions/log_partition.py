@@ -19,8 +19,8 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.committed import committed_records
+from tests.fakes.files import MemoryFiles
 
 from .partition import MemoryPartition, Permit
 

@@ -26,7 +26,7 @@ from flowlog.broker.transactions.transaction import (
     Transaction,
     TransactionState,
 )
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 from .clients import Asked, Client, Outcome, Value
 from .partition import MemoryPartition

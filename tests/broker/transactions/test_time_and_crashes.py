@@ -13,7 +13,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.transactions.requests import Ended
 from flowlog.broker.transactions.transaction import DAY_MS, TransactionConfig, TransactionState
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 from .world import NAME, TIMEOUT_MS, World
 

@@ -25,7 +25,7 @@ from flowlog.broker.transactions.transaction import (
     TransactionConfig,
     TransactionState,
 )
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 from .partition import MemoryPartition
 

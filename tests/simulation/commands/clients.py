@@ -17,9 +17,9 @@ from flowlog.broker.peers import Peer, PeerError
 from flowlog.broker.raft.machine import Key
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
-from flowlog.testing.simulation import Process, World
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import PORT, SimulatedBroker
+from tests.fakes.simulation import Process, World
 from tests.simulation.full.client import TOPIC, Api, address_of
 from tests.simulation.full.scenario import ADD_VOTER, REASSIGN, REMOVE_VOTER
 from tests.simulation.full.workload import DELETE_RECORDS, PRODUCE

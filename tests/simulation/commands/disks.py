@@ -9,8 +9,8 @@ from flowlog.broker.storage.aside.folder import find_aside, read_batches, segmen
 from flowlog.broker.storage.files.file_system import read_file
 from flowlog.broker.storage.files.names import parse_directory_name, parse_stray_name
 from flowlog.records.batch import HEADER_BYTES, CorruptBatchError, RecordBatchView
-from flowlog.testing.files import MemoryFiles
-from flowlog.testing.simulated_cluster import DATA
+from tests.fakes.files import MemoryFiles
+from tests.fakes.simulated_cluster import DATA
 
 
 def in_replicas(files: MemoryFiles, topic_id: UUID) -> set[int]:

@@ -20,7 +20,7 @@ from flowlog.broker.controller.image import NO_LEADER, MetadataImage, PartitionI
 from flowlog.broker.controller.leadership import rules_of
 from flowlog.broker.node import Node
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.testing.simulated_cluster import SimulatedBroker
+from tests.fakes.simulated_cluster import SimulatedBroker
 from tests.simulation.full.client import TOPIC
 
 from . import disks

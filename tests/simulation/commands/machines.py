@@ -12,9 +12,9 @@ from typing import Final
 from flowlog.broker.cluster.joining import JOIN
 from flowlog.broker.storage.directory_files import VOTERS
 from flowlog.errors import ConfigError
-from flowlog.testing.files import MemoryFiles
-from flowlog.testing.simulated_cluster import PORT, Backup, SimulatedBroker
-from flowlog.testing.simulation import Process, World
+from tests.fakes.files import MemoryFiles
+from tests.fakes.simulated_cluster import PORT, Backup, SimulatedBroker
+from tests.fakes.simulation import Process, World
 
 from .clients import Clients
 from .ledger import Ledger, Loss

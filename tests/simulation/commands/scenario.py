@@ -10,9 +10,9 @@ from typing import Any, Final, TypeVar
 from flowlog.broker.controller.image import NO_LEADER, PartitionImage
 from flowlog.broker.controller.reassignment import is_moving
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.testing.simulated_cluster import SimulatedBroker, simulated_cluster
-from flowlog.testing.simulation import World
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import SimulatedBroker, simulated_cluster
+from tests.fakes.simulation import World
 from tests.simulation.full.client import TOPIC, Client
 from tests.simulation.full.scenario import logs_of
 from tests.simulation.full.workload import CREATE_TOPICS, fetch_committed

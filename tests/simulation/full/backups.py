@@ -16,9 +16,9 @@ from unittest.mock import patch
 from flowlog.broker.storage.folder_stamp import FolderStamp
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
-from flowlog.testing.simulated_cluster import PORT, SimulatedBroker, simulated_cluster
-from flowlog.testing.simulation import Process, World
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import PORT, SimulatedBroker, simulated_cluster
+from tests.fakes.simulation import Process, World
 
 from .client import TOPIC, Client
 from .workload import CREATE_TOPICS, PRODUCE

@@ -11,8 +11,8 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.peers import Address, Peer, PeerError, Peers
-from flowlog.testing.simulated_cluster import PORT
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import PORT
 
 TOPIC: Final = "numbers"
 PARTITIONS: Final = (0, 1)

@@ -19,8 +19,8 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
-from flowlog.testing.simulated_cluster import DATA, SimulatedBroker
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import DATA, SimulatedBroker
 
 from .backups import LONG_S, Site, site_of
 from .client import TOPIC, Client

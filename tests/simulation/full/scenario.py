@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from flowlog.testing.simulated_cluster import PORT, Backup, SimulatedBroker, simulated_cluster
-from flowlog.testing.simulation import Process, World
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import PORT, Backup, SimulatedBroker, simulated_cluster
+from tests.fakes.simulation import Process, World
 
 from .client import PARTITIONS, TOPIC, Api, Client
 from .invariants import Invariants

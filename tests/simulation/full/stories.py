@@ -14,8 +14,8 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.peers import Address, Peer, PeerError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
 from flowlog.wire import messages
+from tests.fakes.simulated_cluster import PORT, SimulatedBroker
 
 from .backups import LONG_S, Site, site_of
 from .client import FIND_COORDINATOR, METADATA, TOPIC, Client

@@ -1,6 +1,6 @@
 """The file port: everything that storage asks of a file system, and nothing else.
 
-`OsFiles` is the real one; `flowlog.testing.files.MemoryFiles` loses power on demand. Both pass
+`OsFiles` is the real one; `tests.fakes.files.MemoryFiles` loses power on demand. Both pass
 the same tests. Paths are absolute strings. Failures are OSError, as the operating system has them.
 
 What survives a loss of power: bytes of a file after `sync` on it; names (created, renamed,

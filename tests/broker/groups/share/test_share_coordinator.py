@@ -38,8 +38,8 @@ from flowlog.broker.share_partitions.state import records as state_records
 from flowlog.broker.share_partitions.state.coordinator import PrunableLog, ShareStateCoordinator
 from flowlog.broker.share_partitions.state.shard import ShareStateConfig
 from flowlog.errors import KafkaError
-from flowlog.testing.clock import EventLoopClock
-from flowlog.testing.commit_log import MemoryCommitLog
+from tests.fakes.clock import EventLoopClock
+from tests.fakes.commit_log import MemoryCommitLog
 from tests.transcripts import replaying
 
 pytestmark = pytest.mark.anyio

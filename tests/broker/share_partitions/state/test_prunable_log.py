@@ -11,9 +11,9 @@ from flowlog.broker.share_partitions.state.coordinator import PrunableLog
 from flowlog.broker.share_partitions.state.records import SnapshotRecord, StoredState, encode
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
-from flowlog.testing.clock import ManualClock
-from flowlog.testing.files import MemoryFiles
 from tests.broker.replication.world import partition_of
+from tests.fakes.clock import ManualClock
+from tests.fakes.files import MemoryFiles
 
 STATES = [
     encode(

@@ -26,7 +26,7 @@ from flowlog.broker.share_partitions.state.coordinator import SnapshotOffsets
 from flowlog.broker.share_partitions.state.records import combine
 from flowlog.broker.share_partitions.state.shard import ShareStateConfig, ShareStateShard
 from flowlog.errors import KafkaError
-from flowlog.testing.clock import EPOCH_MS
+from tests.fakes.clock import EPOCH_MS
 
 TOPIC, GONE = UUID(int=1), UUID(int=9)
 KEY = SharePartitionKey("g", TOPIC, 0)

@@ -42,7 +42,7 @@ from flowlog.errors import FlowlogError, KafkaError, StorageError
 from flowlog.records.batch import Codec, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 TOPIC_ID = uuid.UUID(int=9)
 RETENTION_MS = 1_000

@@ -44,8 +44,8 @@ from flowlog.records.batch import NO_SEQUENCE, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.markers import ControlType, EndTransactionMarker
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.committed import committed_records
+from tests.fakes.files import MemoryFiles
 
 TOPIC_ID = uuid.UUID(int=9)
 RETENTION_MS = 1_000

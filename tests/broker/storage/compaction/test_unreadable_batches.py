@@ -12,7 +12,7 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.partition_log import AppendOrigin
 from flowlog.records.batch import CorruptBatchError
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 from tests.records.malformed import GOOD, NOW_MS, RECORDS
 
 CONFIG = LogConfig(cleanup_policy=frozenset({"compact"}), min_cleanable_dirty_ratio=0.0)

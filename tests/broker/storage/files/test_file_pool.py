@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from flowlog.broker.storage.files.file_pool import FilePool
 from flowlog.broker.storage.files.file_system import copy_bytes, read_file, replace_file, write_file
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.small_logs import operations
+from tests.fakes.files import MemoryFiles
 
 
 def test_unused_files_are_closed_first() -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file, write_file
 from flowlog.broker.storage.files.os_file_system import OsFiles
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 
 def test_bytes_are_read_where_they_were_written(files: FileSystem, root: str) -> None:

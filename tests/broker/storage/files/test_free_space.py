@@ -21,8 +21,8 @@ from flowlog.broker.storage.files.environment import (
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import AppendOrigin
 from flowlog.errors import StorageError
-from flowlog.testing.files import MemoryFiles
 from tests.broker.storage.conftest import NOW_MS, LogHome
+from tests.fakes.files import MemoryFiles
 
 MakeBatch = Callable[..., bytes]
 

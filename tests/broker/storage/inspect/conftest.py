@@ -20,7 +20,7 @@ from flowlog.records.batch import Codec
 from flowlog.records.builder import build_batch
 from flowlog.records.markers import ControlType, EndTransactionMarker
 from flowlog.records.record import Record
-from flowlog.testing.files import MemoryFiles
+from tests.fakes.files import MemoryFiles
 
 NOW_MS = 1_700_000_000_000
 TOPIC_ID = uuid.UUID(int=0xABCDEF)

@@ -27,8 +27,8 @@ from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import FetchWaiter
 from flowlog.broker.storage import group_commit, reserve
 from flowlog.broker.storage.files.file_system import read_file, replace_file
-from flowlog.testing.files import MemoryFiles
-from flowlog.testing.simulation import Process, World
+from tests.fakes.files import MemoryFiles
+from tests.fakes.simulation import Process, World
 
 PORT: Final = 9092
 DATA: Final = "/data"
