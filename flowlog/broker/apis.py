@@ -29,7 +29,6 @@ from flowlog.broker.gate.rules import (
 )
 from flowlog.broker.handlers.common.context import Api, Body
 from flowlog.wire import codec
-from flowlog.wire.schema import api_name, api_numbers, latest_version
 
 TOPIC, GROUP, CLUSTER = Resource.TOPIC, Resource.GROUP, Resource.CLUSTER
 TRANSACTIONAL_ID: Final = Resource.TRANSACTIONAL_ID
@@ -201,43 +200,3 @@ def _api(module: ModuleType, rules: Rules) -> Api:
 
 def _write_compiled(key: int, version: int, response: Any) -> Body:
     return (codec.write_response(key, version, response),)
-
-
-HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
-|---|---|---|---|
-"""
-
-_TOKENS = "no: delegation tokens are not implemented"
-_NODES = "between the nodes of a cluster; not advertised to clients"
-_VOTERS = "by a cluster, whose voters can change; not by a standalone broker"
-_METRICS = "no: as Kafka without a receiver of clients' metrics"
-_STREAMS = "no: groups of Kafka Streams' own protocol"
-
-NOT_SERVED: Final = {
-    **dict.fromkeys((38, 39, 40, 41), _TOKENS),
-    **dict.fromkeys((52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82), _NODES),
-    **dict.fromkeys((80, 81), _VOTERS),
-    **dict.fromkeys((71, 72), _METRICS),
-    **dict.fromkeys((88, 89), _STREAMS),
-}
-
-
-def table() -> str:
-    """Every API of Kafka 4.3 by its key, as a Markdown table."""
-    served = load_apis()
-    rows = []
-    for key in api_numbers():
-        api = served.get(key)
-        if api is None:
-            versions = NOT_SERVED.get(key, "not yet")
-        else:
-            versions = f"{api.min_served_version}-{api.max_version}"
-            if api.min_served_version != api.min_version:
-                versions += f" (advertised from {api.min_version})"
-        rows.append(f"| {key} | {title(key)} | {versions} | {latest_version(key)} |\n")
-    return HEADER + "".join(rows)
-
-
-def title(key: int) -> str:
-    """An API's name as Kafka writes it."""
-    return "".join(word.capitalize() for word in api_name(key).split("_"))

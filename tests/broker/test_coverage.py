@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from flowlog.broker.apis import MODULES, NODE_MODULES, NOT_SERVED, load_apis, table
+from flowlog.broker.apis import MODULES, NODE_MODULES, load_apis
 from flowlog.wire.schema import has_version
+from tests.conformance.api_table import NOT_SERVED, table
 
 ROOT = Path(__file__).parents[2]
 

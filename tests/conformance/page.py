@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from flowlog.broker.apis import table, title
 from tests.conformance.accepted import ACCEPTED, Accepted
+from tests.conformance.api_table import table, title
 
 HEAD: Final = """# flowlog beside Apache Kafka
 
