@@ -375,6 +375,3 @@ class Peers:
         for peer in self._peers.values():
             peer.close()
         self._peers.clear()
-
-
-Connect = Callable[[str], Peers]

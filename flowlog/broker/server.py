@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
-from types import SimpleNamespace, TracebackType
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
@@ -108,12 +108,7 @@ class BrokerServer:
             self._stack = stack.pop_all()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
     @property
@@ -228,7 +223,7 @@ class BrokerServer:
         )
         node.producer_ids = ClusterProducerIds(cluster, node.clock)
         topics = ClusterTopics(cluster, config)
-        self._services = for_nodes = self._services_for_nodes(node, topics, cluster)
+        self._services = for_nodes = self._services_for_nodes(node, topics)
         await self._listen(stack)
         listeners = self._listeners  # Their ports may be ephemeral.
         cluster.membership.endpoints = listeners.broker_endpoints()
@@ -243,7 +238,7 @@ class BrokerServer:
         self._tasks.start_soon(_run_forever, cluster.run)
         stack.push_async_callback(cluster.leave)
 
-    def _services_for_nodes(self, node: Node, topics: TopicAdmin, cluster: Cluster) -> Services:
+    def _services_for_nodes(self, node: Node, topics: TopicAdmin) -> Services:
         """The services that other nodes need before this one has loaded the metadata."""
         nothing: Any = SimpleNamespace(
             groups=None, transactions=None, markers=None, share_states=None, shares=None

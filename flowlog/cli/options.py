@@ -157,11 +157,11 @@ class Options:
         librdkafka = logging.CRITICAL if verbosity == 0 else level
         logging.getLogger("flowlog.client.librdkafka").setLevel(librdkafka)
 
-    def use_color(self, stream: Any = None) -> bool:
-        """Whether to colour what goes to the stream (standard output unless given)."""
+    def use_color(self) -> bool:
+        """Whether to colour what goes to standard output."""
         if self.color is not None:
             return self.color
-        return bool((stream or sys.stdout).isatty())
+        return sys.stdout.isatty()
 
 
 class Seconds(click.FloatRange):

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from flowlog.base.background import in_background, new_future
 from flowlog.wire import messages
 
 from .cluster import Cluster
@@ -136,11 +134,6 @@ def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
     return cluster.retry(fetch)
 
 
-def request_descriptions(cluster: Cluster, names: list[str]) -> dict[str, Future[Any]]:
-    """Ask for each topic's Metadata row, without waiting. The futures raise `ClientError`."""
-    return _futures(names, lambda: cluster.describe(names))
-
-
 def id_of(description: Any) -> str:
     """The id in a Metadata row; "" for none. Apps store it, in librdkafka's alphabet: with + and /."""
     topic_id = description.topic_id
@@ -228,17 +221,6 @@ def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Pa
 
     An offset of -1 means all records up to the high watermark.
     """
-    return {part: row.low_watermark for part, row in without_errors(_trim(cluster, before)).items()}
-
-
-def request_deletion(
-    cluster: Cluster, before: Mapping[Partition, int]
-) -> dict[Partition, Future[Any]]:
-    """Like `delete_records`, without waiting. The futures raise `ClientError`."""
-    return _futures(before, lambda: _trim(cluster, before))
-
-
-def _trim(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Partition, Any]:
     m, offsets = messages.delete_records, {(p.topic, p.number): at for p, at in before.items()}
 
     def request(parts: list[TopicPart]) -> Any:
@@ -249,18 +231,5 @@ def _trim(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Partition, 
         return m.DeleteRecordsRequest(topics=topics, timeout_ms=cluster.timeout_ms)
 
     found = cluster.wire.ask_leaders(offsets, request, (0, 2), "trim", "Delete")
-    return {Partition(*part): found[part] for part in offsets}
-
-
-def _futures(keys: Iterable[T], ask: Callable[[], Mapping[T, Any]]) -> dict[T, Future[Any]]:
-    """A future for each outcome of a call that runs in the background."""
-    futures: dict[T, Future[Any]] = {key: new_future() for key in keys}
-
-    def finish(done: Future[Mapping[T, Any]]) -> None:
-        for key, future in futures.items():
-            outcome = done.exception() or done.result().get(key) or topic_not_found(str(key), ())
-            (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)
-
-    if futures:
-        in_background(ask, "flowlog-admin").add_done_callback(finish)
-    return futures
+    rows = without_errors({Partition(*part): found[part] for part in offsets})
+    return {part: row.low_watermark for part, row in rows.items()}

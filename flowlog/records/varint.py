@@ -52,9 +52,3 @@ def read_varint(
             byte = buffer[position]
     except IndexError:
         raise CorruptBatchError("variable-length number runs past the end") from None
-
-
-def varint_size(value: int) -> int:
-    """How many bytes `append_varint` writes for `value`."""
-    folded = (value << 1) ^ (value >> 63)
-    return max(1, (folded.bit_length() + 6) // 7)

@@ -12,8 +12,6 @@ from .schema import has_flexible_header, is_flexible
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """The default bound, as Kafka's `socket.request.max.bytes`."""
 
-MAX_FRAME_BYTES_BEFORE_AUTHENTICATION: Final = 64 * 1024
-"""The limit for an unauthenticated client, where authentication is required."""
 
 SIZE_BYTES: Final = 4
 _size: Final = Struct(">i")

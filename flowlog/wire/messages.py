@@ -151,11 +151,6 @@ def request_class(api_key: int) -> type[Any]:
     return message_class(api_key_map[api_key], "request")
 
 
-def response_class(api_key: int) -> type[Any]:
-    """The response class of an API; raises `KeyError` when kio does not know the API."""
-    return message_class(api_key_map[api_key], "response")
-
-
 def __getattr__(name: str) -> Message:
     if name not in schema_name_map or not directions(name):
         raise AttributeError(f"kio knows no message {name!r}")

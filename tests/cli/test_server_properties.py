@@ -69,8 +69,14 @@ def load(tmp_path: Path):
 
 def test_the_shipped_file_means_one_broker_on_loopback(load, caplog) -> None:
     config = load(SERVER)
-    assert (config.listener.host, config.listener.port) == ("127.0.0.1", 9092)
-    assert (config.advertised.host, config.advertised.port) == ("localhost", 9092)
+    assert (config.client_listeners[0].bound.host, config.client_listeners[0].bound.port) == (
+        "127.0.0.1",
+        9092,
+    )
+    assert (
+        config.client_listeners[0].advertised.host,
+        config.client_listeners[0].advertised.port,
+    ) == ("localhost", 9092)
     assert not config.voters
     assert not config.strings(JOIN)
     for said in "127.0.0.1 only", ":9093 is not opened", "only this node", "num.io.threads is ign":
@@ -90,7 +96,7 @@ def test_the_shipped_file_means_one_broker_on_loopback(load, caplog) -> None:
 )
 def test_common_changes_to_the_shipped_file_are_accepted(load, more: str) -> None:
     config = load(SERVER + more)
-    assert (config.listener.port, config.voters) == (9092, {})
+    assert (config.client_listeners[0].bound.port, config.voters) == (9092, {})
 
 
 @pytest.mark.parametrize(

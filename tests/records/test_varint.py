@@ -5,14 +5,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.records.batch import CorruptBatchError
-from flowlog.records.varint import VARLONG_MAX_BYTES, append_varint, read_varint, varint_size
+from flowlog.records.varint import VARLONG_MAX_BYTES, append_varint, read_varint
 
 
 @given(st.integers(-(2**63), 2**63 - 1), st.binary(max_size=3))
 def test_what_is_written_is_read(value: int, before: bytes) -> None:
     out = bytearray(before)
     append_varint(out, value)
-    assert len(out) - len(before) == varint_size(value)
+    bit_count = ((value << 1) ^ (value >> 63)).bit_length()
+    assert len(out) - len(before) == max(1, (bit_count + 6) // 7)
     read = read_varint(out, len(before), max_bytes=VARLONG_MAX_BYTES)
     assert read == (value, len(out))
 

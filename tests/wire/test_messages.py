@@ -136,4 +136,3 @@ def test_an_unknown_name_is_an_attribute_error(touch: Any) -> None:
 
 def test_classes_can_be_had_by_api_key() -> None:
     assert messages.request_class(3) is messages.metadata.MetadataRequest
-    assert messages.response_class(3) is messages.metadata.MetadataResponse

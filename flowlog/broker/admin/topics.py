@@ -385,19 +385,6 @@ class TopicAdmin:
             logger.info("created %d topic(s): %.200s", len(made), ", ".join(made))
         return outcomes
 
-    async def ensure(self, new_topic: NewTopic) -> None:
-        """Create the topic unless it exists.
-
-        Raises:
-            KafkaError: it does not exist and cannot be created.
-        """
-        [outcome] = await self.create([new_topic])
-        if (
-            isinstance(outcome, KafkaError)
-            and outcome.error_code is not ErrorCode.topic_already_exists
-        ):
-            raise outcome
-
     async def grow(
         self,
         name: str,

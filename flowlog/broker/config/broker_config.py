@@ -127,16 +127,6 @@ class BrokerConfig:
         name = next(iter(self.controller_names), self.client_listeners[0].name)
         return ListenerSettings.of(name, self.properties)
 
-    @property
-    def listener(self) -> Endpoint:
-        """Where the inter-broker listener listens."""
-        return self.client_listeners[0].bound
-
-    @property
-    def advertised(self) -> Endpoint | None:
-        """The inter-broker listener's advertised address, if it has one."""
-        return self.client_listeners[0].advertised
-
     def with_endpoint(self, key: str, endpoint: Endpoint) -> BrokerConfig:
         """The settings with this entry in `listeners` or `advertised.listeners`."""
         entries = endpoints(self.properties, key) | {endpoint.name: endpoint}

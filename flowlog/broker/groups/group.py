@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 
 EMPTY_STATE = "Empty"
-DEAD_STATE = "Dead"
 
 
 class GroupKind(enum.Enum):

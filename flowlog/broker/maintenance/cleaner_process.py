@@ -25,9 +25,8 @@ STOP_SECONDS: Final = 5.0
 class CleaningFailedError(FlowlogError):
     """A cleaning failed midway; output that was not swapped in is not used."""
 
-    def __init__(self, message: str, *, is_process_gone: bool = False) -> None:
+    def __init__(self, message: str) -> None:
         super().__init__(message, code="CLEANING")
-        self.is_process_gone = is_process_gone
 
 
 class CleanerProcess:
@@ -57,9 +56,9 @@ class CleanerProcess:
                 process.stdin.write(b"\n")
         except (ConnectionError, ValueError) as error:
             await self.kill()
-            raise CleaningFailedError(str(error), is_process_gone=True) from None
+            raise CleaningFailedError(str(error)) from None
         await self.kill()
-        raise CleaningFailedError("the cleaner's process ended", is_process_gone=True)
+        raise CleaningFailedError("the cleaner's process ended")
 
     async def _started(self) -> asyncio.subprocess.Process:
         if self._process is None:

@@ -14,7 +14,6 @@ from uuid import UUID
 
 import anyio
 from anyio.abc import TaskGroup
-from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
 from flowlog.broker.config.group_keys import ResetKind, ShareReset
@@ -77,8 +76,6 @@ def default_share_settings(group_id: str) -> ShareSettings:
 
 
 logger = logging.getLogger(__name__)
-
-_NOT_FOUND: Final = (ErrorCode.unknown_topic_id, ErrorCode.unknown_topic_or_partition)
 
 
 class SharePartitions:

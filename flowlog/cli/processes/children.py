@@ -41,29 +41,29 @@ def environment(*, remove: Path | None = None) -> dict[str, str]:
     return settings
 
 
-def end_with_parent(environ: Mapping[str, str] = os.environ) -> None:
+def end_with_parent() -> None:
     """In the child: end by SIGTERM when the parent is gone, and after `GRACE_S` regardless.
 
     The parent's secrets go to the command's options. Does nothing in a process that was not
     started with `environment`.
     """
-    if environ.get(HOLD) != "1":
+    if os.environ.get(HOLD) != "1":
         return
     if os.environ.pop(SECRETS, ""):
         options.current().secrets |= json.loads(sys.stdin.buffer.readline() or "{}")
     # Until the command installs its own handler, SIGTERM must still cause a clean exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    atexit.register(_remove_if_orphaned, environ)
-    threading.Thread(target=_watch, args=(environ,), name="lifeline", daemon=True).start()
+    atexit.register(_remove_if_orphaned)
+    threading.Thread(target=_watch, name="lifeline", daemon=True).start()
 
 
-def _remove_if_orphaned(environ: Mapping[str, str]) -> None:
+def _remove_if_orphaned() -> None:
     """At exit, an orphaned child deletes the folder that its parent named."""
     if _lost.is_set():
-        _remove(environ)
+        _remove()
 
 
-def _watch(environ: Mapping[str, str]) -> None:
+def _watch() -> None:
     try:
         while os.read(0, 4096):
             pass
@@ -72,13 +72,13 @@ def _watch(environ: Mapping[str, str]) -> None:
     _lost.set()
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(GRACE_S)
-    _remove(environ)
+    _remove()
     os._exit(1)
 
 
-def _remove(environ: Mapping[str, str]) -> None:
+def _remove() -> None:
     """Delete the folder; a sibling may still write its last files, so try again for a while."""
-    folder = environ.get(REMOVE)
+    folder = os.environ.get(REMOVE)
     if not folder:
         return
     deadline = time.monotonic() + GRACE_S

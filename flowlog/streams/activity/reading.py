@@ -32,14 +32,13 @@ _OWN_COMMIT: Final = '{"flowlog":'
 _NO_HTTP: Final = "it runs without an HTTP port"
 
 
-def read_apps(admin: Admin, before: Iterable[AppActivity] = ()) -> list[AppActivity]:
-    """All apps that have run on the cluster, by name. Pass an earlier result to get rates.
+def read_apps(admin: Admin) -> list[AppActivity]:
+    """All apps that have run on the cluster, by name.
 
     Raises:
         ClientError: the cluster does not respond.
     """
-    earlier = {one.app: one for one in before}
-    return [read_app(admin, app, earlier.get(app)) for app in find_apps(admin)]
+    return [read_app(admin, app) for app in find_apps(admin)]
 
 
 def find_apps(admin: Admin) -> list[str]:

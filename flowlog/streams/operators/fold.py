@@ -37,7 +37,6 @@ class Fold:
     init: Callable[[], Any]
     needs_guard: bool = False
     bind: Bind | None = None
-    is_count: bool = False
     merge: Callable[[Any, Any], Any] | None = None
     merges_exactly: bool = False
     result: Result | None = None
@@ -67,7 +66,7 @@ def inlined(function: Callable[[Any, Any], Any]) -> tuple[Callable[[Any, Any], A
 
 def count(name: str) -> Fold:
     """A fold that counts records."""
-    return Fold(name, _increment, int, is_count=True, merge=_add, merges_exactly=True)
+    return Fold(name, _increment, int, merge=_add, merges_exactly=True)
 
 
 def _increment(number: int, _value: Any) -> int:

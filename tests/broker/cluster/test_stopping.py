@@ -20,6 +20,7 @@ from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, StorageError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
+from tests.broker.new_topics import create_topic
 from tests.fakes.faulty_files import FaultyFiles
 
 pytestmark = pytest.mark.anyio
@@ -44,7 +45,7 @@ def observer(folder: Path, of: BrokerServer, files: FaultyFiles | None = None) -
         "node.id": "2",
         "listeners": "127.0.0.1:0",
         "log.dirs": f"{folder}/2a,{folder}/2b",
-        "controller.quorum.bootstrap.servers": f"127.0.0.1:{of.config.listener.port}",
+        "controller.quorum.bootstrap.servers": f"127.0.0.1:{of.config.client_listeners[0].bound.port}",
     }
     return BrokerServer(BrokerConfig(settings), files=files)
 
@@ -59,7 +60,7 @@ async def test_after_a_clean_shutdown_a_replica_leads_without_an_unclean_electio
     tmp_path: Path,
 ) -> None:
     async with voter(tmp_path) as server:
-        await server._services.topics.ensure(NewTopic("t", 1, 1))
+        await create_topic(server._services.topics, NewTopic("t", 1, 1))
         server._services.partitions.find("t", 0).append(BATCH, now_ms=1)
     async with voter(tmp_path) as server:
         [partition] = server._services.metadata.topics["t"].partitions
@@ -71,7 +72,7 @@ async def test_a_leader_whose_disk_fails_stops_and_its_follower_leads(tmp_path: 
 
     async def lead_on_a_failing_disk() -> None:
         async with observer(tmp_path, first, files) as second:
-            await first._services.topics.ensure(NewTopic("t", assignments=((0, (2, 1)),)))
+            await create_topic(first._services.topics, NewTopic("t", assignments=((0, (2, 1)),)))
             await until(lambda: second._services.partitions.of_topic("t"))
             files.fail_when(lambda _, path: OSError(errno.EIO, "EIO") if "/2b/" in path else None)
             with pytest.raises(StorageError):

@@ -35,6 +35,7 @@ from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
+from tests.broker.new_topics import create_topic
 from tests.broker.raw_client import API_VERSIONS, RawClient
 
 pytestmark = pytest.mark.anyio
@@ -55,7 +56,9 @@ class Pair:
     second_address: str
 
     async def create(self, name: str, *replicas: tuple[int, ...]) -> None:
-        await self.first.topics.ensure(NewTopic(name, assignments=tuple(enumerate(replicas))))
+        await create_topic(
+            self.first.topics, NewTopic(name, assignments=tuple(enumerate(replicas)))
+        )
         await until(lambda: name in self.second.metadata.topics)
 
     async def write(self, *records: Any) -> None:
@@ -170,7 +173,10 @@ async def test_a_deposed_leader_acknowledges_nothing_and_names_the_new_one(
 ) -> None:
     stalled.add("hints-0")
     await pair.create("hints", (1, 2))
-    partition, port = pair.first.partitions.find("hints", 0), pair.second.config.listener.port
+    partition, port = (
+        pair.first.partitions.find("hints", 0),
+        pair.second.config.client_listeners[0].bound.port,
+    )
     await pair.send("hints", 0)
     await until(lambda: partition.log.log_end_offset)
     await pair.write(PartitionChangeRecord(0, partition.topic_id, replicas=(2, 1), leader=2))

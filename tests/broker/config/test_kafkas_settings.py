@@ -16,6 +16,7 @@ from flowlog.broker.config.unused_keys import IGNORED_KEYS, REFUSED_KEYS, find_r
 from flowlog.broker.controller.image import ResourceType
 from flowlog.errors import ConfigError, KafkaError
 from tests.broker.local_broker import LocalBroker
+from tests.broker.new_topics import create_topic
 
 
 def defaults(scope: str) -> dict[str, str]:
@@ -78,14 +79,14 @@ async def test_a_topic_takes_all_of_kafkas_settings_but_tiered_storage() -> None
     given = {**defaults("topic"), "internal.segment.bytes": "5000", "segment.jitter.ms": "9"}
     async with LocalBroker() as broker:
         node, topics = broker._server._node, broker._server._services.topics
-        await topics.ensure(NewTopic("copy", configs=given))
+        await create_topic(topics, NewTopic("copy", configs=given))
         described = node.configs.describe(ResourceType.TOPIC, "copy")
         assert {entry.key.name: entry.text for entry in described} == given
         config = node.log_config("copy")
         assert (config.segment_bytes, config.segment_jitter_ms) == (5000, 9)
         for name, text in ("remote.storage.enable", "true"), ("compression.gzip.level", "0"):
             with pytest.raises(KafkaError, match=name) as created:
-                await topics.ensure(NewTopic("other", configs={name: text}))
+                await create_topic(topics, NewTopic("other", configs={name: text}))
             with pytest.raises(KafkaError, match=name) as altered:
                 await node.configs.alter(
                     ResourceType.TOPIC, "copy", [Alteration(name, Operation.SET, text)]

@@ -22,6 +22,7 @@ from flowlog.records.batch import iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from tests.broker.local_broker import LocalBroker
+from tests.broker.new_topics import create_topic
 from tests.broker.node.test_data_folders import METADATA, START_ANEW, TOPICS, Home, Running, serves
 
 pytestmark = pytest.mark.anyio
@@ -147,7 +148,7 @@ async def test_a_coordinator_serves_nothing_from_a_log_with_a_newer_record(caplo
         server = broker._server
         for topic in COORDINATOR_TOPICS:
             new = topic.as_new(server.config)
-            await server._services.topics.ensure(new)
+            await create_topic(server._services.topics, new)
             partition = server._node.partitions.find(new.name, 0)
             coordinator = server._coordinators._by_topic[new.name]
             coordinator.unload(0)

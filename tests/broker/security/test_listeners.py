@@ -41,7 +41,7 @@ VOTERS = "controller.quorum.voters"
 def test_only_a_secured_listener_opens_to_the_network(protocol, more, is_secured) -> None:
     given = {"listener.security.protocol.map": f"A:{protocol}", **more}
     config = BrokerConfig.from_properties(given | {"listeners": "a://:9092"})
-    assert config.listener.host == ("0.0.0.0" if is_secured else "127.0.0.1")
+    assert config.client_listeners[0].bound.host == ("0.0.0.0" if is_secured else "127.0.0.1")
     refuse_open_listener(config.properties)
     if not is_secured:
         with pytest.raises(ConfigError, match="accepts remote connections"):

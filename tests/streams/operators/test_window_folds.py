@@ -26,7 +26,7 @@ from flowlog.streams.windows.kinds import (
 from flowlog.streams.windows.stored import find_windows
 
 KINDS = [TumblingWindow(10, 7), HoppingWindow(10, 5, 7), SlidingWindow(10, 7), SessionWindow(10, 7)]
-COUNT = replace(count("n"), merges_exactly=False, is_count=False)
+COUNT = replace(count("n"), merges_exactly=False)
 INT = serde_for(int)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 
 class AcknowledgeType(enum.IntEnum):
@@ -77,6 +77,3 @@ class Limits(NamedTuple):
     delivery_count: int = 5  # at least 2
     record_locks: int = 2_000  # offsets that the window may span
     may_renew: bool = True
-
-
-NOTHING_READ: Final = Reading(0, 0, ())

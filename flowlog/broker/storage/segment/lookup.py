@@ -56,7 +56,7 @@ def check_range(file: Readable, start: int, end: int, *, next_offset: int) -> Ch
         data = file.pread(min(CHUNK_BYTES, end - position), position)
         size, next_offset = _check_batches(data, position, end, next_offset)
         if not size:
-            size, next_offset = _check_large(file, data, position, next_offset)
+            size, next_offset = _check_large(file, data, position)
         position += size
     return Checked(position, next_offset)
 
@@ -102,7 +102,7 @@ def _check_batches(data: bytes, at: int, end: int, next_offset: int) -> tuple[in
     return position, next_offset
 
 
-def _check_large(file: Readable, data: bytes, position: int, next_offset: int) -> tuple[int, int]:
+def _check_large(file: Readable, data: bytes, position: int) -> tuple[int, int]:
     """Check the batch at `position`, only partly in `data`; return its size and next offset."""
     if len(data) < HEADER_BYTES:
         raise CorruptBatchError(f"the file ends at position {position + len(data)}")
