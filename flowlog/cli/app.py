@@ -7,7 +7,6 @@ topics exactly; without it, they are recognised by their names.
 from __future__ import annotations
 
 from collections.abc import Callable
-from difflib import get_close_matches
 from functools import partial
 from typing import Any
 
@@ -20,6 +19,7 @@ from flowlog.client.group_offsets import deleted_notes, group_lag, lag_notes, pa
 from flowlog.client.groups import names_for_hints
 from flowlog.client.offsets import partitions_of
 from flowlog.client.positions import Anchor, parse_position
+from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.control.logs import VersionLog
@@ -254,11 +254,11 @@ def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> No
     if has_group or inventory.internal_topics or inventory.is_resetting:
         return
 
-    close = get_close_matches(inventory.app, names_for_hints(cluster), 1)
+    hint = suggestion(inventory.app, names_for_hints(cluster))
     raise FlowlogError(
         f"no app {inventory.app!r} has run on this cluster, or it was reset",
         code="APP_NOT_FOUND",
-        hint=f"did you mean {close[0]!r}?" if close else "give its name, or its code as in app.py",
+        hint=hint or "give its name, or its code as in app.py",
         try_command="flowlog groups list",
     )
 

@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from flowlog.base.text_files import user_path
+from flowlog.config.file import suggestion
 from flowlog.errors import FlowlogError
 
 NOT_FOUND: Final = "APP_NOT_FOUND"
@@ -60,12 +61,7 @@ def parse_target(text: str) -> AppTarget:
     file = user_path(name).absolute()
     if not file.is_file():
         near = [path.name for path in file.parent.glob("*.py")] if file.parent.is_dir() else []
-        close = get_close_matches(file.name, near, n=1)
-        raise FlowlogError(
-            f"no file {name!r}",
-            code=NOT_FOUND,
-            hint=f"did you mean {close[0]!r}?" if close else "",
-        )
+        raise FlowlogError(f"no file {name!r}", code=NOT_FOUND, hint=suggestion(file.name, near))
     return AppTarget(file.stem, file, attribute)
 
 

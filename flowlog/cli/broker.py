@@ -183,15 +183,7 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
     default=1,
     help="Run a local cluster of this many brokers, one per core, on consecutive ports.",
 )
-@click.option(
-    "-X",
-    "--property",
-    "properties",
-    multiple=True,
-    type=options.property_text,
-    metavar="KEY=VALUE",
-    help="A setting, by its Kafka name.",
-)
+@options.broker_settings("A setting, by its Kafka name.")
 @click.option(
     "--insecure", is_flag=True, help="Allow a non-loopback listener without authentication."
 )

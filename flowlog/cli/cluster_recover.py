@@ -65,15 +65,7 @@ LOSSES: Final = {
     metavar="FILE",
     help="With several survivors: the survey of each, this one's too.",
 )
-@click.option(
-    "-X",
-    "--property",
-    "properties",
-    multiple=True,
-    type=options.property_text,
-    metavar="KEY=VALUE",
-    help="A broker setting for internal topics that the metadata lacks.",
-)
+@options.broker_settings("A broker setting for internal topics that the metadata lacks.")
 @click.option("--apply", is_flag=True, help="Rewrite the folder; without this only show the plan.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def command(

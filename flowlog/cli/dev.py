@@ -121,15 +121,7 @@ class Watcher:
     show_default=True,
     help="Number of brokers in the cluster; 3 tolerate one failure.",
 )
-@click.option(
-    "-X",
-    "--property",
-    "properties",
-    multiple=True,
-    type=options.property_text,
-    metavar="KEY=VALUE",
-    help="A broker setting, by its Kafka name.",
-)
+@options.broker_settings("A broker setting, by its Kafka name.")
 @click.option(
     "--http",
     metavar="HOST:PORT",

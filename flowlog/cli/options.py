@@ -180,6 +180,12 @@ class Seconds(click.FloatRange):
         return super().convert(seconds, param, ctx)
 
 
+def broker_settings(text: str) -> Callable[[Any], Any]:
+    """The option -X of the commands that take a broker's settings, with this help text."""
+    names = "-X", "--property", "properties"
+    return click.option(*names, multiple=True, type=property_text, metavar="KEY=VALUE", help=text)
+
+
 def property_text(text: str) -> str:
     """The click type of `KEY=VALUE`. It fails before another message can quote a stray secret."""
     from flowlog.client.settings import parse_property

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from difflib import get_close_matches
 from enum import Enum
 from typing import Any, Final
 
+from flowlog.config.file import suggestion
 from flowlog.wire import messages
 
 from .cluster import Cluster
@@ -130,8 +130,7 @@ def _closest_setting(cluster: Cluster, kind: ResourceKind, name: str, keys: list
     known = {setting.name for setting in describe_settings(cluster, kind, name)}
     for key in keys:
         if key not in known:
-            close = get_close_matches(key, known, n=1)
-            return f"did you mean {close[0]!r}?" if close else f"{key!r} is not a setting"
+            return suggestion(key, known) or f"{key!r} is not a setting"
     return ""
 
 

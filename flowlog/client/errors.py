@@ -7,9 +7,9 @@
 from __future__ import annotations
 
 import re
-from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.config.file import suggestion
 from flowlog.errors import FlowlogError
 
 from .permissions import Permission
@@ -226,16 +226,12 @@ def denial(name: str, action: str, needs: Sequence[Permission]) -> ClientError |
 
 def topic_not_found(topic: str, known: Iterable[str]) -> ClientError:
     """No such topic; the hint names the closest one there is."""
-    close = get_close_matches(topic, list(known), n=1)
-    hint = f"did you mean {close[0]!r}?" if close else ""
-    return ClientError(f"no topic {topic!r}", code=TOPIC_NOT_FOUND, hint=hint)
+    return ClientError(f"no topic {topic!r}", code=TOPIC_NOT_FOUND, hint=suggestion(topic, known))
 
 
 def group_not_found(group: str, known: Iterable[str]) -> ClientError:
     """No such consumer group; the hint names the closest one there is."""
-    close = get_close_matches(group, list(known), n=1)
-    hint = f"did you mean {close[0]!r}?" if close else ""
-    return ClientError(f"no group {group!r}", code=GROUP_NOT_FOUND, hint=hint)
+    return ClientError(f"no group {group!r}", code=GROUP_NOT_FOUND, hint=suggestion(group, known))
 
 
 def _one_line(text: str) -> str:

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 from uuid import UUID
 
+from .primitives import uvarint
+
 NULL: Final = -1
 
 
@@ -19,16 +21,6 @@ def string(text: str) -> bytes:
     if len(encoded) > 0x7FFF:
         raise ValueError(f"a string of {len(encoded)} bytes does not fit its length field")
     return len(encoded).to_bytes(2, "big") + encoded
-
-
-def uvarint(value: int) -> bytes:
-    """Seven bits a byte, the lowest first; the top bit says that more follow."""
-    encoded = bytearray()
-    while value > 0x7F:
-        encoded.append(value & 0x7F | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
 
 
 def compact_string(text: str) -> bytes:
@@ -67,7 +59,7 @@ class FieldReader:
         self._data = data
         self._position = 0
 
-    def _take(self, size: int) -> bytes:
+    def raw(self, size: int) -> bytes:
         end = self._position + size
         if size < 0 or end > len(self._data):
             raise ValueError(f"{size} bytes wanted at {self._position} of {len(self._data)}")
@@ -75,20 +67,17 @@ class FieldReader:
         self._position = end
         return taken
 
-    def raw(self, size: int) -> bytes:
-        return self._take(size)
-
     def int8(self) -> int:
-        return int.from_bytes(self._take(1), "big", signed=True)
+        return int.from_bytes(self.raw(1), "big", signed=True)
 
     def int16(self) -> int:
-        return int.from_bytes(self._take(2), "big", signed=True)
+        return int.from_bytes(self.raw(2), "big", signed=True)
 
     def int32(self) -> int:
-        return int.from_bytes(self._take(4), "big", signed=True)
+        return int.from_bytes(self.raw(4), "big", signed=True)
 
     def int64(self) -> int:
-        return int(struct.unpack(">q", self._take(8))[0])
+        return int(struct.unpack(">q", self.raw(8))[0])
 
     def string(self, *, compact: bool = False) -> str:
         text = self.nullable_string(compact=compact)
@@ -98,10 +87,10 @@ class FieldReader:
 
     def nullable_string(self, *, compact: bool = False) -> str | None:
         size = self.uvarint() - 1 if compact else self.int16()
-        return None if size == NULL else self._take(size).decode()
+        return None if size == NULL else self.raw(size).decode()
 
     def sized_bytes(self, *, compact: bool = False) -> bytes:
-        return self._take(self.uvarint() - 1 if compact else self.int32())
+        return self.raw(self.uvarint() - 1 if compact else self.int32())
 
     def array_count(self, *, compact: bool = False) -> int:
         """Read an array's count, bounded by the remaining bytes: an element takes at least one."""
@@ -113,7 +102,7 @@ class FieldReader:
     def uvarint(self) -> int:
         value = shift = 0
         while True:
-            byte = self._take(1)[0]
+            byte = self.raw(1)[0]
             value |= (byte & 0x7F) << shift
             if byte < 0x80:
                 return value
@@ -123,7 +112,7 @@ class FieldReader:
 
     def tags(self) -> dict[int, bytes]:
         """The tagged fields that end a struct of a flexible version, by tag."""
-        return {self.uvarint(): self._take(self.uvarint()) for _ in range(self.uvarint())}
+        return {self.uvarint(): self.raw(self.uvarint()) for _ in range(self.uvarint())}
 
 
 T = TypeVar("T")

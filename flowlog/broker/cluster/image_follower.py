@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flowlog.broker.controller.control_records import KRaftVersion, read_control_batch
 from flowlog.broker.controller.controller import Controller
+from flowlog.broker.controller.metadata_log import apply_batch
 from flowlog.broker.controller.records import MetadataRecord
 from flowlog.broker.controller.snapshot import (
     Snapshot,
     SnapshotId,
     difference,
     image_records,
-    read_metadata_batch,
 )
 from flowlog.records.batch import RecordBatchView
 
@@ -27,16 +26,7 @@ class ImageFollower:
     async def apply(self, batches: Sequence[RecordBatchView]) -> None:
         """Apply the next committed batches."""
         for batch in batches:
-            image, applied = self._controller.image, list[MetadataRecord]()
-            image.offset = batch.base_offset
-            if batch.is_control:
-                for control in read_control_batch(batch):
-                    if isinstance(control, KRaftVersion):
-                        image.kraft_version = control.kraft_version
-            else:
-                for record in read_metadata_batch(batch):
-                    applied += image.apply(record)
-            image.offset = batch.next_offset
+            applied = apply_batch(self._controller.image, batch)
             self._last_timestamp_ms = batch.max_timestamp_ms
             if applied:
                 await self._controller.notify(applied)

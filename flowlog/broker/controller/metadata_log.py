@@ -256,14 +256,20 @@ def replay(image: MetadataImage, batches: Iterable[RecordBatchView]) -> None:
         CorruptBatchError: a batch does not hold what its header says.
     """
     for batch in batches:
-        if batch.next_offset <= image.offset:
-            continue
-        image.offset = batch.base_offset
-        if batch.is_control:
-            for control in read_control_batch(batch):
-                if isinstance(control, KRaftVersion):
-                    image.kraft_version = control.kraft_version
-        else:
-            for record in read_metadata_batch(batch):
-                image.apply(record)
-        image.offset = batch.next_offset
+        if batch.next_offset > image.offset:
+            apply_batch(image, batch)
+
+
+def apply_batch(image: MetadataImage, batch: RecordBatchView) -> list[MetadataRecord]:
+    """Return the records that have taken effect. Raises as `replay`."""
+    applied: list[MetadataRecord] = []
+    image.offset = batch.base_offset
+    if batch.is_control:
+        for control in read_control_batch(batch):
+            if isinstance(control, KRaftVersion):
+                image.kraft_version = control.kraft_version
+    else:
+        for record in read_metadata_batch(batch):
+            applied += image.apply(record)
+    image.offset = batch.next_offset
+    return applied

@@ -30,9 +30,9 @@ import logging
 import os
 import threading
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from flowlog.broker.storage.files.environment import DirectoryHealth
@@ -56,6 +56,8 @@ from flowlog.broker.storage.files.text_formats import (
 from flowlog.errors import ConfigError
 
 from .partition_log import PartitionLog
+
+T = TypeVar("T")
 
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
@@ -105,10 +107,13 @@ logger = logging.getLogger(__name__)
 
 def read_offsets(files: FileSystem, directory: str, name: str) -> dict[LogKey, int] | None:
     """The offsets in a checkpoint; None if it is missing or damaged."""
-    path = f"{directory}/{name}"
+    return _read_by_log(files, f"{directory}/{name}", int)
+
+
+def _read_by_log(files: FileSystem, path: str, parse: Callable[[str], T]) -> dict[LogKey, T] | None:
     try:
         rows = decode_checkpoint(read_file(files, path), fields=3)
-        return {(decode_topic_id(t), int(p)): int(offset) for t, p, offset in rows}
+        return {(decode_topic_id(topic_id), int(p)): parse(text) for topic_id, p, text in rows}
     except FileNotFoundError:
         return None
     except (CorruptCheckpointError, ValueError) as error:
@@ -309,15 +314,7 @@ def topic_of(files: FileSystem, directory: str) -> str | None:
 
 def read_clean_marker(files: FileSystem, directory: str) -> dict[LogKey, str] | None:
     """How each log was closed at the last stop, if that was clean; None if it was not."""
-    path = f"{directory}/{CLEAN_MARKER}"
-    try:
-        rows = decode_checkpoint(read_file(files, path), fields=3)
-        return {(decode_topic_id(topic_id), int(p)): how for topic_id, p, how in rows}
-    except FileNotFoundError:
-        return None
-    except (CorruptCheckpointError, ValueError) as error:
-        logger.warning("storage.checkpoint: %s is ignored: %s", path, error)
-        return None
+    return _read_by_log(files, f"{directory}/{CLEAN_MARKER}", str)
 
 
 def remove_clean_marker(files: FileSystem, directory: str) -> None:

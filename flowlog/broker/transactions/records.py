@@ -18,7 +18,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
-from flowlog.wire.record_fields import FieldReader, compact_string, string, uvarint
+from flowlog.wire.primitives import uvarint
+from flowlog.wire.record_fields import FieldReader, compact_string, string
 
 from .transaction import NO_PRODUCER_ID, TopicPartition, Transaction, TransactionState
 

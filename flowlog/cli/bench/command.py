@@ -24,6 +24,13 @@ if TYPE_CHECKING:
 
 
 topic_option = click.option("--topic", required=True, help="The topic; it must exist.")
+count_option = click.option(
+    "--num-records",
+    type=click.IntRange(min=1),
+    required=True,
+    metavar="N",
+    help="How many records.",
+)
 partitions_option = click.option(
     "--partitions",
     type=click.IntRange(min=1),
@@ -102,13 +109,7 @@ def command() -> None:
 
 @command.command("produce")
 @topic_option
-@click.option(
-    "--num-records",
-    type=click.IntRange(min=1),
-    required=True,
-    metavar="N",
-    help="How many records.",
-)
+@count_option
 @click.option(
     "--record-size",
     type=click.IntRange(min=0),
@@ -232,13 +233,7 @@ def consume_command(
 
 @command.command("latency")
 @topic_option
-@click.option(
-    "--num-records",
-    type=click.IntRange(min=1),
-    required=True,
-    metavar="N",
-    help="How many records.",
-)
+@count_option
 @click.option(
     "--record-size",
     type=click.IntRange(min=12),  # loads.PAYLOAD_MIN_BYTES, not imported for --help

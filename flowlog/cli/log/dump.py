@@ -6,8 +6,8 @@ import os
 from collections.abc import Iterator
 from typing import Final
 
+from flowlog.broker.storage.files.file_system import ReadableFiles
 from flowlog.broker.storage.inspect.directory_facts import is_data_directory
-from flowlog.broker.storage.inspect.scan import ReadableFiles
 from flowlog.cli.options import Options
 from flowlog.cli.output import Column, JsonList, Style, csv_line, render, utf8_stdout
 from flowlog.cli.text import printable, to_json

@@ -16,16 +16,10 @@ from flowlog.broker.controller.snapshot import decode_snapshot, find_snapshots
 from flowlog.broker.groups.records.codec import decode
 from flowlog.broker.groups.records.types import GroupRecord, OffsetRecord
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
+from flowlog.broker.storage.files.file_system import ReadableFile, ReadableFiles, read_file
 from flowlog.broker.storage.files.names import LOG, directory_name
 from flowlog.broker.storage.inspect.findings import TopicFacts
-from flowlog.broker.storage.inspect.scan import (
-    ReadableFile,
-    ReadableFiles,
-    ScannedBatch,
-    read_whole,
-    scan,
-    whole_batch,
-)
+from flowlog.broker.storage.inspect.scan import ScannedBatch, scan, whole_batch
 from flowlog.cli.record_text import json_bytes
 from flowlog.cli.text import printable
 from flowlog.client.positions import format_time
@@ -214,7 +208,7 @@ def _snapshot_image(files: ReadableFiles, folder: str, names: Iterable[str]) -> 
     newest = max(find_snapshots(names), default=None)
     if newest is None:
         return MetadataImage()
-    return decode_snapshot(newest, read_whole(files, f"{folder}/{newest.file_name}")).image()
+    return decode_snapshot(newest, read_file(files, f"{folder}/{newest.file_name}")).image()
 
 
 def _good_batches(file: ReadableFile) -> Iterator[RecordBatchView]:

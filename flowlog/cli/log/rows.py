@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from flowlog.broker.storage import directory_files as df
+from flowlog.broker.storage.files.file_system import ReadableFiles, read_file
 from flowlog.broker.storage.files.names import (
     EPOCH_CHECKPOINT,
     METADATA_SNAPSHOT,
@@ -19,14 +20,7 @@ from flowlog.broker.storage.files.text_formats import (
     decode_properties,
 )
 from flowlog.broker.storage.inspect.directory_facts import CHECKPOINTS
-from flowlog.broker.storage.inspect.scan import (
-    ReadableFiles,
-    ScannedBatch,
-    Unreadable,
-    read_whole,
-    scan,
-    whole_batch,
-)
+from flowlog.broker.storage.inspect.scan import ScannedBatch, Unreadable, scan, whole_batch
 from flowlog.broker.storage.inspect.segment_check import offset_entries, time_entries
 from flowlog.broker.storage.inspect.small_files import aborted_entries, snapshot_entries
 from flowlog.cli.output import Column
@@ -182,7 +176,7 @@ def batch_row(batch: ScannedBatch) -> Row:
 
 
 def _entries(files: ReadableFiles, path: str, suffix: str) -> Iterator[Row]:
-    data = read_whole(files, path)
+    data = read_file(files, path)
     named = parse(path.rpartition("/")[2])
     base_offset = named[0] if named is not None else 0
     if suffix == ".index":
@@ -200,12 +194,12 @@ def _entries(files: ReadableFiles, path: str, suffix: str) -> Iterator[Row]:
 
 
 def _epochs(files: ReadableFiles, path: str) -> Iterator[Row]:
-    for epoch, start_offset in decode_epochs(read_whole(files, path)):
+    for epoch, start_offset in decode_epochs(read_file(files, path)):
         yield {"leader_epoch": epoch, "start_offset": start_offset}
 
 
 def _offsets(files: ReadableFiles, path: str) -> Iterator[Row]:
-    for topic, partition, offset in decode_checkpoint(read_whole(files, path), fields=3):
+    for topic, partition, offset in decode_checkpoint(read_file(files, path), fields=3):
         yield {"topic": topic, "partition": _number(partition), "offset": _number(offset)}
 
 
@@ -218,6 +212,6 @@ def _number(text: str) -> int | str:
 
 def properties(files: ReadableFiles, path: str, separator: str) -> Iterator[Row]:
     """The lines of a file of `key=value`, or of `key: value`."""
-    text = read_whole(files, path).replace(separator.encode(), b"=")
+    text = read_file(files, path).replace(separator.encode(), b"=")
     for key, value in decode_properties(text).items():
         yield {"key": key, "value": value}

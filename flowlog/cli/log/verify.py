@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from flowlog.broker.storage import directory_files as df
+from flowlog.broker.storage.files.file_system import ReadableFiles
 from flowlog.broker.storage.files.names import (
     PARTITION_METADATA,
     parse,
@@ -17,7 +18,7 @@ from flowlog.broker.storage.files.names import (
 )
 from flowlog.broker.storage.inspect.directory_facts import read_facts
 from flowlog.broker.storage.inspect.findings import Finding, PartitionContext, Tally
-from flowlog.broker.storage.inspect.scan import ReadableFiles, ReadOnlyFiles
+from flowlog.broker.storage.inspect.scan import ReadOnlyFiles
 from flowlog.broker.storage.inspect.verify import data_directory_of, verify_path
 from flowlog.cli.options import Options
 from flowlog.cli.output import Column, render

@@ -501,16 +501,7 @@ class Fuser(CodeWriter):
             cursor = replace(cursor, time=self._name_for("time"))
             self._line(f"{cursor.time} = int.from_bytes(key[-{START_BYTES}:])")
         self._open(f"for {key}, {change} in {function}(raw, old):")
-        cursor = replace(
-            cursor,
-            value=change,
-            raw=None,
-            serde=node.value_serde,
-            key=key,
-            key_serde=node.key_serde,
-            may_delete=False,
-        )
-        self._children(node, cursor)
+        self._children_of_pair(node, cursor, key=key, value=change)
         self._indent = outside
 
     def _subscribe(self, node: SubscribeNode, cursor: Cursor) -> None:
@@ -521,9 +512,14 @@ class Fuser(CodeWriter):
         self._open(
             f"for {key}, {subscription} in {function}(key, value, raw, old, version(), fail):"
         )
+        self._children_of_pair(node, cursor, key=key, value=subscription)
+        self._indent = outside
+
+    def _children_of_pair(self, node: Node, cursor: Cursor, *, key: str, value: str) -> None:
+        """The steps after a node that has made a new key and value, in these variables."""
         cursor = replace(
             cursor,
-            value=subscription,
+            value=value,
             raw=None,
             serde=node.value_serde,
             key=key,
@@ -531,7 +527,6 @@ class Fuser(CodeWriter):
             may_delete=False,
         )
         self._children(node, cursor)
-        self._indent = outside
 
     def _rows_for(self, node: OperatorNode, cursor: Cursor) -> None:
         outside = self._indent

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from flowlog.broker.storage.inspect.scan import ReadableFiles
+from flowlog.broker.storage.files.file_system import ReadableFiles
 from flowlog.records.batch import RecordBatchView
 from flowlog.records.markers import ControlType, read_end_marker
 

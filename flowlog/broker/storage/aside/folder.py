@@ -17,19 +17,14 @@ from uuid import UUID
 
 from flowlog.broker.storage.epoch_cache import LeaderEpochCache
 from flowlog.broker.storage.files import names
+from flowlog.broker.storage.files.file_system import ReadableFiles, read_file
 from flowlog.broker.storage.files.text_formats import (
     CorruptCheckpointError,
     decode_partition_metadata,
     decode_properties,
     encode_properties,
 )
-from flowlog.broker.storage.inspect.scan import (
-    ReadableFiles,
-    ScannedBatch,
-    read_whole,
-    scan,
-    whole_batch,
-)
+from flowlog.broker.storage.inspect.scan import ScannedBatch, scan, whole_batch
 from flowlog.broker.storage.next_batch import NextBatch
 from flowlog.broker.storage.segment.index import RELATIVE_OFFSET_MAX
 from flowlog.records.batch import RecordBatchView
@@ -96,7 +91,7 @@ def read_aside(files: ReadableFiles, path: str) -> Aside:
     key = names.parse_aside_name(path.rpartition("/")[2])
     assert key is not None, path
     try:
-        data = read_whole(files, f"{path}/{NOTE}")
+        data = read_file(files, f"{path}/{NOTE}")
         note = decode_properties(data)
         if encode_properties(note) != data:
             raise CorruptCheckpointError("the note is torn")
@@ -118,7 +113,7 @@ def survey(files: ReadableFiles, path: str, key: tuple[UUID, int]) -> Aside:
     """Describe a folder by reading all its batches. Raises OSError."""
     try:
         topic = decode_partition_metadata(
-            read_whole(files, f"{path}/{names.PARTITION_METADATA}")
+            read_file(files, f"{path}/{names.PARTITION_METADATA}")
         ).topic
     except (FileNotFoundError, CorruptCheckpointError):
         topic = str(key[0])

@@ -151,8 +151,28 @@ class FileSystem(Protocol):
         ...
 
 
-def read_file(files: FileSystem, path: str) -> bytes:
-    """The whole content."""
+class ReadableFile(Protocol):
+    """An open file; the port's `File` is one."""
+
+    def pread(self, size: int, position: int) -> bytes: ...
+
+    def size_bytes(self) -> int: ...
+
+    def close(self) -> None: ...
+
+
+class ReadableFiles(Protocol):
+    """A file system to look at; the port's `FileSystem` is one."""
+
+    def open(self, path: str) -> ReadableFile: ...
+
+    def list_dir(self, path: str) -> list[DirEntry]: ...
+
+    def exists(self, path: str) -> bool: ...
+
+
+def read_file(files: ReadableFiles, path: str) -> bytes:
+    """The whole content. Raises OSError."""
     file = files.open(path)
     try:
         return file.pread(file.size_bytes(), 0)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from flowlog.broker.storage.epoch_cache import UNDEFINED_EPOCH, LeaderEpochCache
+from flowlog.broker.storage.files.file_system import ReadableFile
 from flowlog.broker.storage.inspect.findings import Finding, PartitionContext
 from flowlog.broker.storage.inspect.small_files import AbortedEntry, aborted_entries
 from flowlog.broker.storage.segment.index import RELATIVE_OFFSET_MAX
@@ -20,7 +21,7 @@ from flowlog.records.batch import (
 from flowlog.records.markers import ControlType, read_end_marker
 from flowlog.records.record import iter_records
 
-from .scan import ReadableFile, ScannedBatch, whole_batch
+from .scan import ScannedBatch, whole_batch
 
 MAX_DECOMPRESSED_BYTES: Final = 1 << 30
 

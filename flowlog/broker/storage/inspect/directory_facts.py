@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from flowlog.broker.storage import directory_files as df
+from flowlog.broker.storage.files.file_system import ReadableFiles, read_file
 from flowlog.broker.storage.files.text_formats import (
     CorruptCheckpointError,
     decode_checkpoint,
@@ -18,8 +19,6 @@ from flowlog.broker.storage.files.text_formats import (
 from flowlog.broker.storage.inspect.findings import Finding
 from flowlog.broker.storage.inspect.small_files import check_canonical
 from flowlog.broker.storage.lost_segments import decode_closed
-
-from .scan import ReadableFiles, read_whole
 
 Offsets = dict[df.LogKey, int]
 CHECKPOINTS = df.CHECKPOINTS
@@ -60,7 +59,7 @@ def read_facts(files: ReadableFiles, directory: str) -> DirectoryFacts:
     for name in CHECKPOINTS:
         path = f"{directory}/{name}"
         try:
-            data = read_whole(files, path)
+            data = read_file(files, path)
             facts.offsets[name] = _decode(data)
         except FileNotFoundError:
             if facts.is_at_rest:
@@ -81,7 +80,7 @@ def _first_offsets(files: ReadableFiles, directory: str) -> Offsets:
     """Each log's first base offset from the clean marker; empty if the marker is damaged."""
     offsets: Offsets = {}
     with suppress(OSError, CorruptCheckpointError, ValueError):
-        rows = decode_checkpoint(read_whole(files, f"{directory}/{df.CLEAN_MARKER}"), fields=3)
+        rows = decode_checkpoint(read_file(files, f"{directory}/{df.CLEAN_MARKER}"), fields=3)
         for text, partition, closed in rows:
             if segments := decode_closed(closed.removeprefix(df.NOT_CLOSED)):
                 offsets[_topic_id(text), int(partition)] = segments[0].base_offset

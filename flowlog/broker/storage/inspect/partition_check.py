@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from flowlog.broker.storage.files.file_system import DirEntry
+from flowlog.broker.storage.files.file_system import DirEntry, ReadableFiles, read_file
 from flowlog.broker.storage.files.names import (
     CLUSTER_ID,
     COMMITTED_OFFSET,
@@ -34,7 +34,6 @@ from flowlog.broker.storage.inspect.small_files import (
     check_snapshot,
 )
 
-from .scan import ReadableFiles, read_whole
 from .segment_check import SegmentCheck
 
 PARTITION_SUFFIXES: Final = (*SEGMENT_SUFFIXES, PRODUCER_SNAPSHOT)
@@ -114,7 +113,7 @@ class PartitionCheck:
             yield Finding(path, None, "is missing")
             return
         try:
-            metadata, findings = check_partition_metadata(path, read_whole(self._files, path))
+            metadata, findings = check_partition_metadata(path, read_file(self._files, path))
         except OSError as error:
             yield _unreadable(path, error)
             return
@@ -136,7 +135,7 @@ class PartitionCheck:
                 yield Finding(path, None, "is missing")
             return
         try:
-            self._epochs, findings = check_epochs(path, read_whole(self._files, path))
+            self._epochs, findings = check_epochs(path, read_file(self._files, path))
         except OSError as error:
             yield _unreadable(path, error)
             return
@@ -166,7 +165,7 @@ class PartitionCheck:
             return
         path = f"{self._directory}/{name}"
         try:
-            data = read_whole(self._files, path)
+            data = read_file(self._files, path)
         except OSError as error:
             if not (self._known.is_in_use and isinstance(error, FileNotFoundError)):
                 yield _unreadable(path, error)

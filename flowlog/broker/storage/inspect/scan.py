@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterator
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
-from flowlog.broker.storage.files.file_system import DirEntry
+from flowlog.broker.storage.files.file_system import DirEntry, ReadableFile
 from flowlog.broker.storage.files.os_file_system import OsFile
 from flowlog.records.batch import (
     ATTRIBUTES_POSITION,
@@ -18,26 +18,6 @@ from flowlog.records.batch import (
     MAGIC,
     RecordBatchView,
 )
-
-
-class ReadableFile(Protocol):
-    """An open file; the port's `File` is one."""
-
-    def pread(self, size: int, position: int) -> bytes: ...
-
-    def size_bytes(self) -> int: ...
-
-    def close(self) -> None: ...
-
-
-class ReadableFiles(Protocol):
-    """A file system to look at; the port's `FileSystem` is one."""
-
-    def open(self, path: str) -> ReadableFile: ...
-
-    def list_dir(self, path: str) -> list[DirEntry]: ...
-
-    def exists(self, path: str) -> bool: ...
 
 
 class ReadOnlyFiles:
@@ -69,15 +49,6 @@ class ReadOnlyFiles:
 
     def exists(self, path: str) -> bool:
         return os.path.lexists(path)
-
-
-def read_whole(files: ReadableFiles, path: str) -> bytes:
-    """A small file's content. Raises OSError."""
-    file = files.open(path)
-    try:
-        return file.pread(file.size_bytes(), 0)
-    finally:
-        file.close()
 
 
 CHUNK_BYTES: Final = 1024 * 1024

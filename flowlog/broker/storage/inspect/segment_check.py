@@ -7,6 +7,7 @@ from contextlib import suppress
 from struct import Struct
 from typing import Final, NamedTuple
 
+from flowlog.broker.storage.files.file_system import ReadableFile, ReadableFiles, read_file
 from flowlog.broker.storage.files.names import (
     LOG,
     OFFSET_INDEX,
@@ -19,7 +20,7 @@ from flowlog.broker.storage.next_batch import NextBatch
 from flowlog.records.batch import NO_TIMESTAMP, CorruptBatchError
 
 from .batch_check import EpochCheck, OffsetCheck, TransactionCheck, check_content
-from .scan import ReadableFile, ReadableFiles, ScannedBatch, Unreadable, read_whole, scan
+from .scan import ScannedBatch, Unreadable, scan
 
 OFFSET_ENTRY: Final = Struct(">ii")
 TIME_ENTRY: Final = Struct(">qi")
@@ -283,10 +284,10 @@ class SegmentCheck:
     ) -> Iterator[Finding]:
         path = self._path(base_offset, OFFSET_INDEX)
         try:
-            data = read_whole(self._files, path)
+            data = read_file(self._files, path)
             indexes.append(OffsetIndexCheck(path, data, base_offset))
             path = self._path(base_offset, TIME_INDEX)
-            data = read_whole(self._files, path)
+            data = read_file(self._files, path)
             indexes.append(TimeIndexCheck(path, data, base_offset))
         except FileNotFoundError:
             was_deleted = not self._files.exists(self._path(base_offset, LOG))
@@ -299,7 +300,7 @@ class SegmentCheck:
         path = self._path(base_offset, TRANSACTION_INDEX)
         data = b""  # Where nothing was aborted there is no file.
         with suppress(OSError):  # Read errors are reported by the file's own check.
-            data = read_whole(self._files, path)
+            data = read_file(self._files, path)
         yield from self._transactions.finish_segment(path, data)
 
     def _path(self, base_offset: int, suffix: str) -> str:

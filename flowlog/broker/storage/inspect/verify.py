@@ -10,7 +10,12 @@ from uuid import UUID
 from flowlog.broker.storage import directory_files as df
 from flowlog.broker.storage.append_times_file import APPEND_TIMES
 from flowlog.broker.storage.directory_survey import RESTORE
-from flowlog.broker.storage.files.file_system import TEMPORARY_SUFFIX, DirEntry
+from flowlog.broker.storage.files.file_system import (
+    TEMPORARY_SUFFIX,
+    DirEntry,
+    ReadableFiles,
+    read_file,
+)
 from flowlog.broker.storage.files.names import (
     is_deleted_name,
     parse,
@@ -37,8 +42,6 @@ from flowlog.broker.storage.inspect.small_files import check_canonical
 from flowlog.broker.storage.log_directory import LOCK, METADATA_TOPIC_ID
 from flowlog.broker.storage.reserve import NAME as RESERVE
 from flowlog.broker.storage.written_logs import WRITTEN_LOGS
-
-from .scan import ReadableFiles, read_whole
 
 KNOWN_FILES: Final = (
     *CHECKPOINTS,
@@ -110,7 +113,7 @@ class DirectoryCheck:
     def _check_identity(self) -> Iterator[Finding]:
         path = f"{self._directory}/{df.META_PROPERTIES}"
         try:
-            data = read_whole(self._files, path)
+            data = read_file(self._files, path)
             properties = decode_properties(data)
         except OSError as error:
             yield Finding(path, None, f"cannot be read: {error.strerror or error}")

@@ -111,7 +111,7 @@ def test_real_files_are_read_but_links_and_folders_are_not(tmp_path: Path) -> No
         ("link", 15, False),
         ("log", 0, True),
     }
-    assert scan.read_whole(files, f"{tmp_path}/meta.properties") == b"abc"
+    assert scan.read_file(files, f"{tmp_path}/meta.properties") == b"abc"
     assert data_directory_of(files, f"{tmp_path}/log/0.log") == str(tmp_path)
     for name in "link", "log":
         with pytest.raises(OSError, match=name):
