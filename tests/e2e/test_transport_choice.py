@@ -10,12 +10,12 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
+from flowlog.client.choice import choose_transport
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.records import native
 from flowlog.streams.transports.direct import group_input
-from flowlog.streams.transports.direct.choice import choose_transport
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
 PARTITIONS = 4

@@ -71,7 +71,7 @@ def _open_files() -> Finding:
 
 def check_transport(settings: ClientSettings, file: ConfigFile) -> Finding:
     """Which client a worker would use here. Raises `ConfigError` if it would not start."""
-    from flowlog.streams.transports.direct.choice import choose_transport
+    from flowlog.client.choice import choose_transport
 
     choice = choose_transport(settings, worker_settings(file, WorkerSettings()).transport)
     return Finding("transport", "ok", f"workers use {choice}")

@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 from flowlog.base.logs import RARELY
 from flowlog.client import offsets as log_offsets
+from flowlog.client.choice import choose_transport
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import Partition
@@ -24,7 +25,6 @@ from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.transports.direct.choice import choose_transport
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .connection import Connection

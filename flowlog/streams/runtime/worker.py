@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from flowlog.base.own_process import rare_garbage_collection, undone_in_children
 from flowlog.base.text_files import data_path
+from flowlog.client.choice import Choice, choose_transport
 from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, UNSUPPORTED, ClientError, is_transient
 from flowlog.client.permissions import grant_app_command
 from flowlog.client.settings import ClientSettings
@@ -38,7 +39,6 @@ from flowlog.streams.runtime.tasks.task_set import (
     rocks_opener,
 )
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
-from flowlog.streams.transports.direct.choice import Choice, choose_transport
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.login_watch import LoginWatch

@@ -8,7 +8,9 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 
+from flowlog.client.choice import choose_transport
 from flowlog.client.cluster import Cluster
+from flowlog.client.direct.partition_reader import DirectPartitionReader
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.topics import with_new_topic
 from flowlog.streams.ports import (
@@ -25,9 +27,7 @@ from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from flowlog.streams.transports.kafka.group_protocol import prepare_group
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
-from .choice import choose_transport
 from .group_input import DirectInput
-from .partition_reader import DirectPartitionReader
 from .sender import open_sender
 
 

@@ -15,6 +15,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
+from flowlog.client.fallback.partition_reader import KafkaPartitionReader
 from flowlog.client.groups import GroupDetail
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.producing import RecordWriter
@@ -30,7 +31,6 @@ from flowlog.streams.ports import (
     TopicPart,
 )
 
-from .partition_reader import KafkaPartitionReader
 from .sender import end_transaction_of
 from .upgrade_transaction import transaction
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster, check_bootstrap
 from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of, reading_error
+from flowlog.client.fallback.watched_consumer import WatchedConsumer
 from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import (
@@ -33,7 +34,6 @@ from .group_input import POLL_INTERVAL_MS, ClusterInput
 from .group_protocol import GroupProtocol, protocol_lost
 from .leader_watch import LeaderWatch
 from .sender import SILENT_BROKER_MS
-from .watched_consumer import WatchedConsumer
 
 log: Final = logging.getLogger("flowlog.streams.group")
 

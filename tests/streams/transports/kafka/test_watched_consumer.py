@@ -15,7 +15,7 @@ pytestmark = pytest.mark.thorough
 PROGRAM = """
 import ctypes, time
 from unittest.mock import Mock
-from flowlog.streams.transports.kafka import watched_consumer as module
+from flowlog.client.fallback import watched_consumer as module
 
 module.PATIENCE_S, module.TICK_S, module.PROBE_S = 1.0, 0.05, 0.1
 

@@ -8,11 +8,11 @@ from itertools import groupby
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
+from flowlog.client.bounded import Polled, TopicPart
 from flowlog.client.cluster import check_bootstrap
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of
 from flowlog.client.permissions import Permission
 from flowlog.client.settings import ClientSettings, new_client
-from flowlog.streams.ports import Polled, TopicPart
 
 from .watched_consumer import WatchedConsumer
 

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from flowlog.client.bounded import TopicPart
 from flowlog.errors import FlowlogError
-from flowlog.streams.ports import TopicPart
 
 from .exit_timer import ExitTimer
 

@@ -8,9 +8,9 @@ from contextlib import ExitStack, closing
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.client.direct.partition_reader import DirectPartitionReader
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.records.native import codec
-from flowlog.streams.transports.direct.partition_reader import DirectPartitionReader
 from tests.client.direct.scripted import DEADLINE_S, ScriptedBroker
 from tests.client.direct.scripted_log import ScriptedTopic
 
