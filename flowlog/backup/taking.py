@@ -19,6 +19,7 @@ from uuid import uuid4
 
 from crc32c import crc32c
 
+from flowlog.base.backoff import Backoff
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
@@ -33,8 +34,7 @@ from .target import Progress, Target
 
 STREAMS: Final = 4
 ATTEMPTS: Final = 20
-RETRY_S: Final = 0.05
-RETRY_S_MAX: Final = 4.0
+BACKOFF_S: Final = Backoff(0.05, 4.0)
 RENEW_S: Final = 10.0
 
 
@@ -138,7 +138,7 @@ class _Backup:
                         try_command="flowlog cluster health",
                     ) from error
                 self._notice(f"trying again: {error}")
-                time.sleep(min(RETRY_S * 2 ** (attempt - 1), RETRY_S_MAX))
+                time.sleep(BACKOFF_S.pause(attempt))
             else:
                 return cut
         raise AssertionError("unreachable")
