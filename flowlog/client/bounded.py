@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 from flowlog.base.logs import RARELY
 
-from .errors import TIMED_OUT, ClientError, is_transient
+from .errors import TIMED_OUT, UNSUPPORTED, ClientError, is_transient
 from .offsets import OffsetRange, Partition
 from .records import ReceivedRecord
 from .settings import ClientSettings
@@ -163,6 +163,7 @@ class BoundedReader(ReadBounds):
         self._logs = logs
         self._reader: PartitionReader | None = None
         self._is_assigned = False
+        self._may_fall_back = True
         self._problem: object = "no response"
 
     def __iter__(self) -> Iterator[Any]:
@@ -185,6 +186,10 @@ class BoundedReader(ReadBounds):
             self._is_assigned = False  # The messages of that poll are lost.
             if error.code == "OFFSET_OUT_OF_RANGE":  # The log was truncated.
                 raise ClientError(str(error), code=RECORDS_DELETED) from None
+            if error.code == UNSUPPORTED and self._may_fall_back:
+                self._may_fall_back = False
+                self.close()  # The next reader is librdkafka's, which knows older formats.
+                return Polled()
             if not is_transient(error):
                 raise
             log.warning("%s", error, extra=RARELY)
@@ -194,10 +199,14 @@ class BoundedReader(ReadBounds):
             self.note_wait(clock.monotonic_s() - started_s, self._problem)
         return polled
 
+    def add(self, ranges: Mapping[Partition, OffsetRange]) -> None:
+        """Read these ranges too, in place of what is left of their partitions."""
+        self.left |= {part: one for part, one in ranges.items() if one.record_count > 0}
+        self._is_assigned, self._waited_s = False, 0.0
+
     def stop(self, part: Partition) -> None:
         """Read no more of this partition."""
-        self.left.pop(part, None)
-        if self._reader is not None and self._is_assigned:
+        if self.left.pop(part, None) and self._reader is not None and self._is_assigned:
             self._reader.unassign((part.topic, part.number))
 
     def close(self) -> None:
@@ -224,7 +233,7 @@ class BoundedReader(ReadBounds):
                 taken.ends[key] = min(end, left.end)
                 self.advance(part, end)
             if part not in self.left:
-                self.stop(part)
+                reader.unassign(key)
             elif end is not None and end < reader.seen_ends([key]).get(key, 0):
                 self._problem = f"a transaction is open in {part}; see flowlog txn list"
         return taken
@@ -244,11 +253,15 @@ class BoundedReader(ReadBounds):
         return not self._is_assigned
 
 
+def skip_deleted(_part: Partition, _offsets: OffsetRange) -> None:
+    """An `on_deleted` for a reader of whatever the partitions still have."""
+
+
 def read_records(
     logs: LogAccess, ranges: Mapping[Partition, OffsetRange]
 ) -> Iterator[ReceivedRecord]:
     """Whatever the partitions still have in these ranges."""
-    return map(ReceivedRecord.of, BoundedReader(logs, ranges, on_deleted=lambda *_: None))
+    return map(ReceivedRecord.of, BoundedReader(logs, ranges, on_deleted=skip_deleted))
 
 
 def _first_hole(offset: int, messages: Sequence[Any], end: int | None) -> int | None:

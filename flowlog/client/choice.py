@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 
 from flowlog.client.direct.settings import unsupported
@@ -53,3 +54,9 @@ def choose_transport(
     if reason and wanted == "direct":
         raise ConfigError(f"transport is direct, but {reason}", hint="leave the option out")
     return Choice(reason)
+
+
+def may_go_direct(settings: ClientSettings, wanted: str | None = None) -> bool:
+    """For clients that fall back without an error. `wanted` is `FLOWLOG_TRANSPORT` by default."""
+    wanted = wanted or os.environ.get("FLOWLOG_TRANSPORT")
+    return wanted != "librdkafka" and choose_transport(settings, "auto").is_direct

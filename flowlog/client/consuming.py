@@ -10,14 +10,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import reading_error
+from .errors import is_transient, reading_error
+from .fallback.partition_reader import EmptyBatches
 from .offsets import Partition
 from .records import ReceivedRecord
 from .settings import librdkafka_log, new_client
 
 _BATCH: Final = 500
 _COMMITTED_WAIT_S: Final = 1.0
-_TRANSIENT: Final = frozenset({"_TRANSPORT", "_ALL_BROKERS_DOWN", "_RESOLVE", "_TIMED_OUT"})
 _OFFSET_RESET: Final = re.compile(r"(\S+) \[(\d+)\]: offset reset \(at offset (\d+).*out of range")
 _BEGINNING: Final = -2
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -57,7 +57,7 @@ class RecordReader:
         self._consumer = _consumer(cluster, callbacks, group=group, committed_only=committed_only)
         self._cluster = cluster
         self._group = group
-        self._too_large_at: dict[tuple[str, int], int] = {}
+        self._empty_batches = EmptyBatches()
 
     def __enter__(self) -> RecordReader:
         return self
@@ -126,23 +126,10 @@ class RecordReader:
                 yield partition
             elif error.name() == "GROUP_AUTHORIZATION_FAILED" and self._group is None:
                 continue  # librdkafka insists on a group, but reads without its coordinator.
-            elif error.fatal() or not (
-                error.name() in _TRANSIENT or self._is_spurious_error(message)
-            ):
-                raise reading_error(error, message.topic(), self._group)
-
-    def _is_spurious_error(self, message: Any) -> bool:
-        """Whether this is a spurious MSG_SIZE_TOO_LARGE, caused by many empty batches.
-
-        Compaction leaves such batches. librdkafka mistakes them for a record too large for a
-        response, and continues after them. A real oversized record fails again at the same offset.
-        """
-        if message.error().name() != "MSG_SIZE_TOO_LARGE":
-            return False
-        partition = message.topic(), message.partition()
-        offset: int = message.offset()
-        last_offset, self._too_large_at[partition] = self._too_large_at.get(partition), offset
-        return offset != last_offset
+            elif not self._empty_batches.explain(message):
+                failure = reading_error(error, message.topic(), self._group)
+                if error.fatal() or not is_transient(failure):
+                    raise failure
 
     def store(self, next_offsets: Mapping[Partition, int]) -> None:
         """Let the group's next commit pass the records below these offsets."""
@@ -196,33 +183,3 @@ def _consumer(
         config = cluster.settings.librdkafka({**own, "group.id": group})
     config["enable.auto.offset.store"] = False  # It would pass records that were only fetched.
     return new_client(Consumer, config)
-
-
-def first_records(
-    cluster: Cluster, offsets: Mapping[Partition, int], *, timeout_s: float
-) -> dict[Partition, ReceivedRecord | int]:
-    """The first committed record at or after each offset, for the partitions that respond in time.
-
-    If there is none, the last stable offset stands in its place.
-    """
-    import time
-
-    found: dict[Partition, ReceivedRecord | int] = {}
-    if not offsets:
-        return found
-    waiting = set(offsets)
-    deadline = time.monotonic() + timeout_s
-    with RecordReader(cluster, group=None, committed_only=True) as reader:
-        reader.assign(offsets)
-        while waiting and (left_s := deadline - time.monotonic()) > 0:
-            for item in reader.poll(min(left_s, 0.1)):
-                partition = (
-                    item if isinstance(item, Partition) else Partition(item.topic, item.partition)
-                )
-                if partition in waiting:
-                    waiting.discard(partition)
-                    reader.stop_partition(partition)
-                    found[partition] = (
-                        reader.reached_ends[item] if isinstance(item, Partition) else item
-                    )
-    return found

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from flowlog.errors import ConfigError
 from flowlog.wire import unread
 
+from .bounded import BoundedReader, skip_deleted
 from .cluster import Cluster
+from .cluster_logs import ClusterLogs
 from .configs import settings_of
-from .consuming import first_records
 from .errors import ClientError
 from .offsets import OffsetRange, Partition, offset_ranges
 from .records import ReceivedRecord
@@ -142,15 +144,25 @@ def _has_append_time(cluster: Cluster, topic: str) -> bool:
 def _first_committed(
     cluster: Cluster, positions: set[Position], timeout_s: float
 ) -> dict[Position, ReceivedRecord | int]:
-    """As `first_records`. A consumer has one position in a partition, so it may take rounds."""
+    """The first committed record at or after each position, as far as it is found in time.
+
+    If there is none, the last stable offset stands in its place.
+    """
     found: dict[Position, ReceivedRecord | int] = {}
-    deadline_s = time.monotonic() + timeout_s
-    while positions and (left_s := deadline_s - time.monotonic()) > 0:
-        offsets = dict(positions)
-        positions = positions - offsets.items()
-        try:
-            heads = first_records(cluster, offsets, timeout_s=left_s)
-        except ClientError:  # Describing a topic may be allowed where reading it is not.
-            break
-        found |= {(partition, offsets[partition]): head for partition, head in heads.items()}
+    logs, deadline_s = ClusterLogs(cluster), time.monotonic() + timeout_s
+    reader = BoundedReader(logs, {}, patience_s=inf, on_deleted=skip_deleted)
+    # Describing a topic may be allowed where reading it is not.
+    with closing(reader), suppress(ClientError):
+        while positions and time.monotonic() < deadline_s:
+            offsets = dict(positions)  # A reader has one position in a partition.
+            positions = positions - offsets.items()
+            ends = logs.stable_offsets(offsets)
+            reader.add({part: OffsetRange(at, ends[part]) for part, at in offsets.items()})
+            while reader.left and time.monotonic() < deadline_s:
+                for key, messages in reader.poll().batches.items():
+                    part = Partition(*key)
+                    found[part, offsets[part]] = ReceivedRecord.of(messages[0])
+                    reader.stop(part)
+            for part in offsets.keys() - reader.left.keys():
+                found.setdefault((part, offsets[part]), ends[part])
     return found

@@ -15,8 +15,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
-from flowlog.client.consuming import RecordReader
-from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.bounded import BoundedReader
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.records import ReceivedRecord
 
@@ -44,18 +43,17 @@ class Page:
 class Scan:
     """`show` turns a record that `matches` into a document with its `partition` and `offset`."""
 
-    reader: RecordReader
+    reader: BoundedReader
     matches: Callable[[ReceivedRecord], bool]
     show: Callable[[ReceivedRecord], Document]
     limit: int
     backwards: bool
-    timeout_s: float
 
     def page(self, ranges: Ranges, budget_s: float = BUDGET_S) -> Page:
         """Up to `limit` records, merged by timestamp. Each partition keeps its own order.
 
         Raises:
-            ClientError: a window cannot be read within the time limit.
+            ClientError: as `BoundedReader.poll`.
         """
         page = Page(left={part: one for part, one in ranges.items() if one.record_count > 0})
         found: dict[Partition, list[Document]] = {part: [] for part in page.left}
@@ -109,27 +107,13 @@ class Scan:
         One more than the limit is kept, so that the next page knows where to begin.
         """
         kept: dict[Partition, deque[Document]] = {p: deque(maxlen=self.limit + 1) for p in windows}
-        unfinished = {part.number: part for part in windows}
-        for part in windows:
-            self.reader.resume_partition(part)
-        self.reader.assign({part: window.start for part, window in windows.items()})
-        deadline_s = time.monotonic() + self.timeout_s
-        while unfinished:
-            if time.monotonic() > deadline_s:
-                part = min(unfinished.values())
-                hint = "search one partition, or ask for fewer records"
-                raise ClientError(f"cannot read {part} in time", code=TIMED_OUT, hint=hint)
-            for item in self.reader.poll(POLL_S):
-                number = item.number if isinstance(item, Partition) else item.partition
-                if number not in unfinished:
-                    continue
-                part = unfinished[number]
-                window, documents = windows[part], kept[part]
-                if isinstance(item, ReceivedRecord) and item.offset < window.end:
-                    page.scanned_count += 1
+        self.reader.add(windows)
+        while self.reader.left:
+            for key, messages in self.reader.poll(POLL_S).batches.items():
+                documents = kept[Partition(*key)]
+                page.scanned_count += len(messages)
+                for record in map(ReceivedRecord.of, messages):
                     has_room = self.backwards or len(documents) <= self.limit
-                    if has_room and item.offset >= window.start and self.matches(item):
-                        documents.append(self.show(item))
-                if isinstance(item, Partition) or item.offset >= window.end - 1:
-                    self.reader.stop_partition(unfinished.pop(number))
+                    if has_room and self.matches(record):
+                        documents.append(self.show(record))
         return {p: list(reversed(one) if self.backwards else one) for p, one in kept.items()}

@@ -9,14 +9,19 @@ import json
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Self
+from contextlib import closing
+from itertools import chain
+from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 import msgspec
 from rich.console import Console
 
+from flowlog.client.bounded import (
+    POLL_RECORDS,
+)
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.offsets import partitions_of
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import ReceivedRecord
@@ -52,26 +57,24 @@ def missing_topics(cluster: Cluster) -> set[str]:
 
 
 class ClosedRecords:
-    """A context manager; reads the app's output topics from their start."""
+    """Reads the app's output topics from their start."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._reader = RecordReader(cluster, group=None, committed_only=False)
         partitions = [part for topic in READ_TOPICS for part in partitions_of(cluster, topic)]
-        self._reader.assign(dict.fromkeys(partitions, 0))
+        self._reader = ClusterLogs(cluster, committed_only=False).open_reader()
+        self._reader.assign({(part.topic, part.number): 0 for part in partitions})
         self._hour_decoder = msgspec.json.Decoder(Delays)
         self._route_day_decoder = msgspec.json.Decoder(RouteDay)
         self._flight_decoder = msgspec.json.Decoder(Flight)
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self._reader.__exit__(*error)
+    def close(self) -> None:
+        self._reader.close()
 
     def read_into(self, board: Board, timeout_s: float) -> None:
         """Add newly arrived records to the board, waiting at most `timeout_s`."""
-        for record in self._reader.poll(timeout_s):
-            if isinstance(record, ReceivedRecord) and record.value is not None:
+        polled = self._reader.poll(timeout_s, limit=POLL_RECORDS)
+        for record in map(ReceivedRecord.of, chain(*polled.batches.values())):
+            if record.value is not None:
                 self._add(board, record, record.value)
 
     def _add(self, board: Board, record: ReceivedRecord, value: bytes) -> None:
@@ -212,7 +215,7 @@ def run(bootstrap: str, queries: Queries, *, seconds: float | None, speed: float
     display = Display(Console())
     wait_for(lambda: not missing_topics(cluster), "the worker to create its topics", display.say)
     replay = Replay(january(), speed=speed or DEFAULT_SPEED)
-    with RecordWriter(cluster, flights.name) as writer, ClosedRecords(cluster) as closed:
+    with RecordWriter(cluster, flights.name) as writer, closing(ClosedRecords(cluster)) as closed:
         viewer = Viewer(replay, writer, closed, queries)
         with display:
             viewer.replay(display, seconds)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import KafkaError
@@ -11,6 +14,8 @@ from confluent_kafka import KafkaError
 from flowlog.client import consuming
 from flowlog.client.consuming import RecordReader
 from flowlog.client.errors import ClientError
+from flowlog.client.fallback.partition_reader import KafkaPartitionReader
+from flowlog.client.settings import ClientSettings
 
 
 def too_large(offset: int) -> Any:
@@ -35,3 +40,17 @@ def test_batches_without_records_do_not_end_reading_and_a_record_too_large_does(
         list(reader.poll(1))
     assert caught.value.code == "RECORD_TOO_LARGE"
     assert "receive.message.max.bytes" in caught.value.hint, "nothing is wrong with the topic"
+
+
+def test_a_partition_reader_passes_empty_batches_and_delivers_what_precedes_an_error(monkeypatch):
+    record = SimpleNamespace(error=lambda: None, topic="t", partition=0)
+    consumer = Mock()
+    consumer.consume.side_effect = [[too_large(5), record], [record, too_large(5), record]]
+    monkeypatch.setattr("confluent_kafka.Consumer", lambda _: consumer)
+    fields = SimpleNamespace(topic=attrgetter("topic"), partition=attrgetter("partition"))
+    monkeypatch.setattr("confluent_kafka.Message", fields)
+    with closing(KafkaPartitionReader(ClientSettings(), is_strict=True)) as reader:
+        for _ in range(2):
+            assert reader.poll(1, limit=9).batches == {("t", 0): [record]}
+        with pytest.raises(ClientError, match="might be large"):
+            reader.poll(1, limit=9)

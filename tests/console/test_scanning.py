@@ -1,14 +1,17 @@
 """Pages of a scan, over logs with gaps and timestamps in any order."""
 
+from functools import partial
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowlog.base.clock import SystemClock
+from flowlog.client.bounded import BoundedReader, Polled
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.records import ReceivedRecord
 from flowlog.console.scanning import Scan
 
 END = 60
@@ -26,34 +29,48 @@ logs = st.lists(st.integers().map(Random).map(random_log), min_size=1, max_size=
 
 
 class Reader:
-    """Yields a few records of each partition in a poll, as a consumer does."""
+    """Gives a few records of each partition in a poll, as a consumer does."""
 
     def __init__(self, logs):
-        self.logs, self.positions, self.paused = logs, {}, set()
-        self.stop_partition, self.resume_partition = self.paused.add, self.paused.discard
+        self.logs, self.positions = logs, {}
 
     def assign(self, offsets):
         self.positions = dict(offsets)
 
-    def poll(self, _timeout_s):
-        for part in self.positions.keys() - self.paused:
-            log = self.logs[part.number]
-            offsets = sorted(offset for offset in log if offset >= self.positions[part])
+    def unassign(self, part):
+        del self.positions[part]
+
+    def poll(self, _timeout_s, *, limit):
+        polled = Polled()
+        for part, position in self.positions.items():
+            log = self.logs[part[1]]
+            offsets = sorted(offset for offset in log if offset >= position)
             for offset in offsets[:3]:
                 self.positions[part] = offset + 1
-                yield ReceivedRecord("t", part.number, offset, log[offset][0], None, None)
+                polled.batches.setdefault(part, []).append(message(part, offset, log[offset][0]))
             if len(offsets) <= 3:
-                yield part
+                polled.ends[part] = END + 5
+        return polled
+
+
+def message(part, offset, time_ms):
+    fields = {"topic": part[0], "partition": part[1], "offset": offset, "timestamp": (1, time_ms)}
+    names = (*fields, "key", "value", "headers")
+    return SimpleNamespace(**{name: partial(fields.get, name) for name in names})
 
 
 def scan_of(reader, limit, backwards, timeout_s=60):
+    access = SimpleNamespace(
+        clock=SystemClock(),
+        open_reader=lambda **_: reader,
+        offset_ranges=lambda parts: dict.fromkeys(parts, OffsetRange(0, END + 5)),
+    )
     return Scan(
-        reader,
+        BoundedReader(access, {}, patience_s=timeout_s),
         lambda record: reader.logs[record.partition][record.offset][1],
         lambda r: {"partition": r.partition, "offset": r.offset, "timestamp_ms": r.timestamp_ms},
         limit,
         backwards,
-        timeout_s,
     )
 
 
@@ -82,6 +99,6 @@ def test_a_scan_that_is_out_of_time_stops_after_one_window():
 
 def test_a_partition_that_stays_silent_is_an_error_and_not_an_empty_page():
     reader = Reader([{}])
-    reader.poll = lambda _timeout_s: ()
+    reader.poll = lambda _timeout_s, limit: Polled()
     with pytest.raises(ClientError, match="cannot read t-0"):
         scan_of(reader, 5, False, timeout_s=0.01).page({Partition("t", 0): OffsetRange(0, 1)})

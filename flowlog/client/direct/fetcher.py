@@ -55,14 +55,14 @@ class Fetcher:
         settings: ClientSettings,
         *,
         reset: int | None = None,
-        resets: bool = True,
+        committed_only: bool = True,
         timeout_s: float | None = None,
     ) -> None:
         """Raises `ConfigError` if the settings cannot be used.
 
         Args:
             reset: `BEGINNING` or `END`, in place of `auto.offset.reset`.
-            resets: False makes an offset that is out of range an error, instead of a jump.
+            committed_only: False also gives the records of open and aborted transactions.
             timeout_s: see `Brokers`.
         """
         self.brokers = Brokers(settings, timeout_s=timeout_s)
@@ -81,7 +81,7 @@ class Fetcher:
         self._cursors: dict[TopicPart, Cursor] = {}
         """In the order of their turns."""
         self._fetching = Fetching(
-            self.brokers, self._cursors, limits, self._reset if resets else None
+            self.brokers, self._cursors, limits, self._reset, committed_only=committed_only
         )
 
     # What to read
@@ -148,7 +148,7 @@ class Fetcher:
         It needs the native codec.
 
         Raises:
-            ClientError: NOT_ALLOWED, RECORDS_DAMAGED, RECORD_TOO_LARGE, OFFSET_OUT_OF_RANGE or
+            ClientError: NOT_ALLOWED, RECORDS_DAMAGED, RECORD_TOO_LARGE or
                 UNSUPPORTED_VERSION, after the partition's records before that place. Nothing is
                 skipped: later polls try the same offset again.
         """

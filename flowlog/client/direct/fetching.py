@@ -33,7 +33,6 @@ from .rows import list_offsets_request
 
 FETCH: Final = 1
 LIST_OFFSETS: Final = 2
-READ_COMMITTED: Final = 1
 BEGINNING: Final = -2
 END: Final = -1
 QUICK: Final = "quick fetch"
@@ -99,13 +98,16 @@ class Fetching:
         brokers: Brokers,
         cursors: Mapping[TopicPart, Cursor],
         limits: Limits,
-        reset: int | None,
+        reset: int,
+        *,
+        committed_only: bool,
     ) -> None:
         self.jumps: list[Jump] = []
         self.errors: list[ClientError] = []
         """Those that may pass. The owner empties both lists."""
         self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset
         self._requests: dict[tuple[int, str], _Request] = {}
+        self._committed_only = committed_only
         self._metadata_count = 0
         self._next_refresh_s = self._rackless_until_s = -inf
         self._rack = brokers.settings.text("client.rack")
@@ -244,7 +246,7 @@ class Fetching:
             rack_id=self._rack if time.monotonic() >= self._rackless_until_s else "",
             min_bytes=1,
             max_bytes=self._limits.response_bytes,
-            isolation_level=READ_COMMITTED,
+            isolation_level=int(self._committed_only),
             topics=topics,
         )
         has_ids = all(topic.topic_id for topic in topics)
@@ -257,7 +259,7 @@ class Fetching:
 
     def _list_offsets(self, node_id: int, cursors: list[Cursor]) -> None:
         asked = [(*one.part, one.fetch_offset, self._epoch_of(one)) for one in cursors]
-        request = list_offsets_request(asked, is_committed=True)
+        request = list_offsets_request(asked, is_committed=self._committed_only)
         pending = self._brokers.send(node_id, LIST_OFFSETS, (2, 7), request, lane=QUICK)
         self._note(QUICK, _Request(node_id, cursors, pending, 0))
 
@@ -326,6 +328,8 @@ class Fetching:
             elif row.diverging_epoch.end_offset >= 0:
                 self._truncate(cursor, row.diverging_epoch)
             else:
+                if not self._committed_only:
+                    row.last_stable_offset, row.aborted_transactions = row.high_watermark, None
                 self._take_row(cursor, row, pending.sent_s, total_bytes, is_first=is_first)
                 is_stuck = not total_bytes and row.last_stable_offset > cursor.fetch_offset
                 if self._rack:
@@ -392,12 +396,6 @@ class Fetching:
             cursor.epoch_starts, cursor.retry_s = {}, -inf
         elif cursor.has_records:
             pass  # They are delivered first.
-        elif self._reset is None:
-            cursor.error = ClientError(
-                f"{cursor.part[0]}-{cursor.part[1]} has no offset {cursor.position}",
-                code="OFFSET_OUT_OF_RANGE",
-                hint="the topic's retention may have deleted the records",
-            )
         else:
             offset = cursor.position
             cursor.seek(self._reset)

@@ -1,4 +1,4 @@
-"""Reads changelogs and the topics of global tables in whole batches."""
+"""Reads partitions outside of any group, in whole batches."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ from flowlog.client.direct.fetcher import BEGINNING, Fetched, Fetcher, Jump
 from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.settings import ClientSettings
 
-log: Final = logging.getLogger("flowlog.streams.restore")
+log: Final = logging.getLogger("flowlog.client")
 
 
 class DirectPartitionReader:
     """See `PartitionReader`. It waits for as long as a broker is away."""
 
-    def __init__(self, settings: ClientSettings, *, is_strict: bool) -> None:
-        self._fetcher = Fetcher(settings, reset=BEGINNING)
+    def __init__(
+        self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True
+    ) -> None:
+        self._fetcher = Fetcher(settings, reset=BEGINNING, committed_only=committed_only)
         self._is_strict = is_strict
         self._failure: ClientError | None = None
         """To raise once the records before it are delivered."""

@@ -1,4 +1,4 @@
-"""Reads changelogs and the topics of global tables with librdkafka."""
+"""Reads partitions outside of any group, with librdkafka."""
 
 from __future__ import annotations
 
@@ -10,18 +10,14 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.bounded import Polled, TopicPart
 from flowlog.client.cluster import check_bootstrap
-from flowlog.client.errors import NOT_ALLOWED, client_error, code_of
-from flowlog.client.permissions import Permission
+from flowlog.client.errors import NOT_ALLOWED, ClientError, code_of, reading_error
 from flowlog.client.settings import ClientSettings, new_client
 
 from .watched_consumer import WatchedConsumer
 
-log: Final = logging.getLogger("flowlog.streams.restore")
+log: Final = logging.getLogger("flowlog.client")
 
 _SETTINGS: Final = {
-    "auto.offset.reset": "earliest",
-    "enable.partition.eof": True,
-    "isolation.level": "read_committed",
     "queued.min.messages": 100_000,
     "fetch.message.max.bytes": 1 << 20,
     "fetch.wait.max.ms": 50,
@@ -29,15 +25,47 @@ _SETTINGS: Final = {
 }
 
 
+class EmptyBatches:
+    """Recognises a spurious MSG_SIZE_TOO_LARGE, caused by many empty batches.
+
+    Compaction leaves such batches. librdkafka mistakes them for a record too large for a
+    response, and continues after them. A real oversized record fails again at the same offset.
+    """
+
+    def __init__(self) -> None:
+        self._too_large_at: dict[TopicPart, int] = {}
+
+    def explain(self, event: Any) -> bool:
+        """Whether a consumer may ignore this error."""
+        if event.error().name() != "MSG_SIZE_TOO_LARGE":
+            return False
+        part, offset = (event.topic(), event.partition()), int(event.offset())
+        last_offset, self._too_large_at[part] = self._too_large_at.get(part), offset
+        return offset != last_offset
+
+
 class KafkaPartitionReader:
     """See `PartitionReader`."""
 
-    def __init__(self, settings: ClientSettings, *, is_strict: bool) -> None:
+    def __init__(
+        self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True
+    ) -> None:
         from confluent_kafka import Consumer
 
         check_bootstrap(settings)
-        self._consumer = WatchedConsumer(new_client(Consumer, settings.for_reader(_SETTINGS)))
+        essentials = {
+            "auto.offset.reset": "earliest",
+            "enable.partition.eof": True,
+            "isolation.level": "read_committed" if committed_only else "read_uncommitted",
+        }
+        config = settings.for_reader(_SETTINGS | essentials)
+        if is_strict:  # The user's properties must not hide an end or a loss.
+            config |= essentials
+        self._consumer = WatchedConsumer(new_client(Consumer, config))
         self._is_strict = is_strict
+        self._empty_batches = EmptyBatches()
+        self._failure: ClientError | None = None
+        """To raise once the records before it are delivered."""
 
     def assign(self, offsets: Mapping[TopicPart, int]) -> None:
         from confluent_kafka import TopicPartition
@@ -52,12 +80,11 @@ class KafkaPartitionReader:
     def poll(self, timeout_s: float, *, limit: int) -> Polled:
         from confluent_kafka import Message
 
-        polled, messages = Polled(), self._consumer.consume(limit, timeout_s)
-        records = [message for message in messages if message.error() is None]
-        if len(records) < len(messages):
-            for event in messages:
-                if event.error() is not None:
-                    self._handle_event(event, polled)
+        polled = Polled()
+        records = [] if self._failure else self._consume(timeout_s, limit, polled)
+        if self._failure is not None and not records:
+            failure, self._failure = self._failure, None
+            raise failure
         for topic, of_topic in groupby(records, Message.topic):  # They arrive in long runs.
             for number, run in groupby(of_topic, Message.partition):
                 polled.batches.setdefault((topic, number), []).extend(run)
@@ -69,14 +96,27 @@ class KafkaPartitionReader:
     def close(self) -> None:
         self._consumer.close()
 
+    def _consume(self, timeout_s: float, limit: int, polled: Polled) -> list[Any]:
+        """The records up to the first failure. The ends among them go to `polled`."""
+        records = []
+        for message in self._consumer.consume(limit, timeout_s):
+            if message.error() is None:
+                records.append(message)
+            else:
+                self._handle_event(message, polled)
+                if self._failure is not None:
+                    break
+        return records
+
     def _handle_event(self, event: Any, polled: Polled) -> None:
         error, part = event.error(), (event.topic(), event.partition())
         if error.name() == "_PARTITION_EOF":
             polled.ends[part] = event.offset()
         elif error.name() == "GROUP_AUTHORIZATION_FAILED":
             pass  # librdkafka insists on a group, but reads without its coordinator.
+        elif self._empty_batches.explain(event):
+            pass
         elif self._is_strict or error.fatal() or code_of(error) == NOT_ALLOWED:
-            needs = [Permission("Read", "topic", part[0])]
-            raise client_error(error, f"read {part[0]}-{part[1]}", needs=needs)
+            self._failure = reading_error(error, part[0])
         else:
             log.warning("%s", error.str(), extra=RARELY)

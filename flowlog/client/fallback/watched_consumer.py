@@ -21,7 +21,7 @@ from flowlog.errors import FlowlogError
 
 from .exit_timer import ExitTimer
 
-log: Final = logging.getLogger("flowlog.streams.worker")
+log: Final = logging.getLogger("flowlog.client")
 
 PATIENCE_S: Final = 120.0
 PROBE_S: Final = 5.0
@@ -31,7 +31,7 @@ _STUCK: Final = FlowlogError(
     "a call into the Kafka client does not return, so it has probably deadlocked",
     code="CLIENT_STUCK",
 )
-_LAST_WORDS: Final = f"error[{_STUCK.code}]: {_STUCK}. The worker exits; start it again"
+_LAST_WORDS: Final = f"error[{_STUCK.code}]: {_STUCK}. The process exits; start it again"
 
 
 @dataclass(slots=True)

@@ -7,14 +7,15 @@ import re
 import shlex
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Any, Final
 
 from msgspec import Struct
 
 from flowlog.base.clock import SystemClock
 from flowlog.base.text_values import plural
-from flowlog.client.consuming import RecordReader
+from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import (
     OffsetRange,
@@ -65,7 +66,10 @@ def search(
         position = parse_position(start or "start", now_ms=SystemClock().now_ms())
         firsts = resolve(context.cluster, position, parts)
         ranges = {part: OffsetRange(firsts[part], visible[part]) for part in parts}
-    kept = {p: OffsetRange(max(one.start, starts[p]), one.end) for p, one in ranges.items()}
+    kept = {
+        p: OffsetRange(max(one.start, starts[p]), min(one.end, visible[p]))
+        for p, one in ranges.items()
+    }
     with _scan(context, text, uncommitted, limit, backwards=not start) as scan:
         page = scan.page(kept)
     return {
@@ -219,14 +223,14 @@ def _scan(
     whole: bool = False,
 ) -> Iterator[Scan]:
     decoder, folded = context.decoder, text.casefold()
-    with RecordReader(context.cluster, group=None, committed_only=not uncommitted) as reader:
+    logs = ClusterLogs(context.cluster, committed_only=not uncommitted)
+    with closing(BoundedReader(logs, {}, on_deleted=skip_deleted)) as reader:
         yield Scan(
             reader,
             lambda record: not folded or decoder.contains(record, folded),
             lambda record: decoder.document(record, whole=whole),
             limit,
             backwards,
-            context.cluster.timeout_s,
         )
 
 

@@ -12,14 +12,16 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 from flowlog.base.backoff import Backoff
+from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.configs import settings_of
-from flowlog.client.consuming import RecordReader
-from flowlog.client.errors import TIMED_OUT, ClientError, client_error
-from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.errors import ClientError, client_error, is_transient
+from flowlog.client.offsets import OffsetRange, Partition, end_offsets
 from flowlog.client.settings import new_client
 from flowlog.client.topics import NewTopic, create_topic, describe_topics, with_new_topic
 from flowlog.registry.errors import RefusedError, RegistryError
@@ -60,7 +62,10 @@ class Store:
         """As of the last request. Only `by_id` may be read without `read`."""
         self._cluster = cluster
         self._lock = threading.Lock()
-        self._reader: RecordReader | None = None
+        patience_s = TRANSACTION_TIMEOUT_MS / 1000 + cluster.timeout_s
+        self._reader = BoundedReader(
+            ClusterLogs(cluster), {}, patience_s=patience_s, on_deleted=skip_deleted
+        )
         self._topic_id = ""
         self._next_offset = 0
         self._producer: Any = None
@@ -125,9 +130,8 @@ class Store:
             self._lock.release()
 
     def _forget(self) -> None:
-        if self._reader is not None:
-            self._reader.close()
-        self._reader = self._producer = None
+        self._reader.close()
+        self._producer = None
         self.state, self._next_offset = State(), 0
 
     # Reading
@@ -143,31 +147,26 @@ class Store:
             self._read_to(end_offsets(self._cluster, [_PARTITION])[_PARTITION])
 
     def _read_to(self, end_offset: int) -> None:
-        deadline_s = time.monotonic() + TRANSACTION_TIMEOUT_MS / 1000 + self._cluster.timeout_s
-        while self._next_offset < end_offset:
-            if time.monotonic() > deadline_s:
-                raise ClientError(f"cannot read topic {TOPIC} to its end", code=TIMED_OUT)
-            if self._reader is None:
-                self._reader = RecordReader(self._cluster, group=None, committed_only=True)
-                self._reader.assign({_PARTITION: self._next_offset})
-            try:
-                self._poll(self._reader)
-            except ClientError:  # The rest of its batch is lost.
+        if end_offset <= self._next_offset:
+            return
+        self._reader.add({_PARTITION: OffsetRange(self._next_offset, end_offset)})
+        try:
+            while self._reader.left:
+                for message in chain(*self._reader.poll(_POLL_S).batches.values()):
+                    self._apply(message)
+        except ClientError as error:
+            if not is_transient(error):  # The topic may have lost what the state has.
                 self._forget()
-                raise
+            raise
+        self._next_offset = end_offset
 
-    def _poll(self, reader: RecordReader) -> None:
-        for item in reader.poll(_POLL_S):
-            if isinstance(item, Partition):
-                self._next_offset = max(self._next_offset, reader.reached_ends[item])
-                continue
-            self._next_offset = item.offset + 1
-            try:
-                self.state.apply(Record(item.key or b"", item.value))
-            except ValueError as error:
-                log.error(
-                    "%s has a record at %d that is no registry's: %s", TOPIC, item.offset, error
-                )
+    def _apply(self, message: Any) -> None:
+        offset = message.offset()
+        self._next_offset = offset + 1
+        try:
+            self.state.apply(Record(message.key() or b"", message.value()))
+        except ValueError as error:
+            log.error("%s has a record at %d that is no registry's: %s", TOPIC, offset, error)
 
     # Writing
 

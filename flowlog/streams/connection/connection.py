@@ -16,8 +16,8 @@ from contextlib import closing
 from typing import Any, Final, Literal
 
 from flowlog.base.background import in_background, new_future
-from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.client.offsets import Partition
+from flowlog.client.bounded import ReadBounds
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import TopicIdentity
 from flowlog.errors import FlowlogError
@@ -163,19 +163,15 @@ class Connection(ABC):
         if start >= end:
             return
         with closing(self.open_cursor({part: start})) as cursor:
-            deadline_s = time.monotonic() + READ_WAIT_S
-            while start < end:
+            bounds = ReadBounds({part: OffsetRange(start, end)}, READ_WAIT_S, None)
+            problem = "its leader is away, or an open transaction hides the records"
+            while bounds.left:
                 self.check_open()
+                started_s = time.monotonic()
                 batch = cursor.poll(POLL_S)
+                bounds.advance(part, batch.offsets.get(part, start))
+                bounds.note_wait(time.monotonic() - started_s, problem)
                 yield from (record for record in batch.records if record.offset < end)
-                if batch.offsets.get(part, start) > start:
-                    start, deadline_s = batch.offsets[part], time.monotonic() + READ_WAIT_S
-                elif time.monotonic() > deadline_s:
-                    raise ClientError(
-                        f"cannot read {part} from offset {start} to {end}",
-                        code=TIMED_OUT,
-                        hint="its leader is away, or an open transaction hides the records",
-                    )
 
     # The end
 

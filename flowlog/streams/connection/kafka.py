@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-import os
 import threading
 import time
 from collections.abc import Collection
@@ -13,7 +12,7 @@ from typing import Final, Literal
 
 from flowlog.base.logs import RARELY
 from flowlog.client import offsets as log_offsets
-from flowlog.client.choice import choose_transport
+from flowlog.client.choice import may_go_direct
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import Partition
@@ -55,8 +54,7 @@ class KafkaConnection(Connection):
         self._identities: dict[str, TopicIdentity] = {}
         self._deleted: set[str] = set()
         self._find_declared_topics(app.partitions)
-        wanted = "librdkafka" if os.environ.get("FLOWLOG_TRANSPORT") == "librdkafka" else "auto"
-        self._is_direct = choose_transport(settings, wanted).is_direct
+        self._is_direct = may_go_direct(settings)
         self._writer = (
             DirectWriter(settings) if self._is_direct else Writer(settings, list(self._identities))
         )

@@ -6,9 +6,10 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
@@ -16,9 +17,11 @@ import msgspec
 
 from flowlog import io
 from flowlog.base.background import in_background
+from flowlog.client.bounded import (
+    POLL_RECORDS,
+)
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
-from flowlog.client.offsets import Partition
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.errors import ConfigError
 from flowlog.running.app import App
@@ -84,12 +87,12 @@ def check_source(
     with run.rig(app, target, on_http) as (rig, stack):
         run.suffer(rig, feed, has_target=target is not None)
         cluster = Cluster(ClientSettings(rig.broker.bootstrap))
-        reader = stack.enter_context(RecordReader(cluster, group=None, committed_only=True))
-        reader.assign({Partition(_TOPIC, one): 0 for one in range(PARTITIONS)})
+        reader = stack.enter_context(closing(ClusterLogs(cluster).open_reader()))
+        reader.assign({(_TOPIC, one): 0 for one in range(PARTITIONS)})
 
         def read() -> list[int]:
-            while items := list(reader.poll(_READ_PAUSE_S)):
-                values = (one.value for one in items if not isinstance(one, Partition))
+            while batches := reader.poll(_READ_PAUSE_S, limit=POLL_RECORDS).batches:
+                values = (one.value() for one in chain(*batches.values()))
                 found.extend(number(decode(value)) for value in values if value is not None)
             return found
 

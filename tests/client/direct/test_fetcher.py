@@ -226,14 +226,13 @@ def test_a_batch_that_expands_too_far_is_an_error(log, read):
     assert error.code == "RECORD_TOO_LARGE"
 
 
-def test_an_offset_out_of_range_is_a_reported_jump_or_an_error(log, read):
+def test_an_offset_out_of_range_is_a_reported_jump(log, read):
     log.write(b"a", b"b")
     log.write(b"c")
     log.start = 2
     reading = read({PART: 1}, reset=BEGINNING)
     assert reading.values_to(3) == [b"c"]
     assert reading.jumps == [Jump(PART, 1, 2, "out of range")]
-    assert read({PART: 1}, resets=False).failure().code == "OFFSET_OUT_OF_RANGE"
 
 
 def test_a_truncated_log_is_read_again_from_where_it_differs(server, read):

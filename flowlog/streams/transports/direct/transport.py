@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Sequence
 from contextlib import closing
 
-from flowlog.client.choice import choose_transport
 from flowlog.client.cluster import Cluster
-from flowlog.client.direct.partition_reader import DirectPartitionReader
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.topics import with_new_topic
 from flowlog.streams.ports import (
@@ -20,7 +17,6 @@ from flowlog.streams.ports import (
     GroupTerms,
     Output,
     OutRow,
-    PartitionReader,
     SendError,
 )
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
@@ -35,7 +31,7 @@ class DirectTransport(KafkaTransport):
     """See `Transport`. It needs the native codec."""
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
-        return DirectAdmin(self.cluster.quick() if is_quick else self.cluster)
+        return DirectAdmin(self.cluster.quick() if is_quick else self.cluster, "auto")
 
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
@@ -54,13 +50,10 @@ class DirectTransport(KafkaTransport):
 
 
 class DirectAdmin(KafkaAdmin):
-    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
-        if self._cluster.wire.pin.obstacle:  # A command finds out only with its first request.
-            return super().open_reader(is_strict=is_strict)
-        return DirectPartitionReader(self.settings, is_strict=is_strict)
+    """It writes with the client that it reads with."""
 
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
-        if self._cluster.wire.pin.obstacle:
+        if not self.is_direct:
             return super().append(topic, rows)
         end_s = time.monotonic() + 2 * self.settings.timeout_s  # A silent leader uses up one limit.
         with_new_topic(self._cluster, lambda: self._cluster.partitions_of(topic))
@@ -78,5 +71,4 @@ class DirectAdmin(KafkaAdmin):
 
 def admin_of(cluster: Cluster) -> Admin:
     """The administration port for code outside a worker."""
-    choice = choose_transport(cluster.settings, os.environ.get("FLOWLOG_TRANSPORT"))
-    return (DirectAdmin if choice.is_direct else KafkaAdmin)(cluster)
+    return DirectAdmin(cluster, transport=None)

@@ -5,19 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
-from dataclasses import replace
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from flowlog.base.background import in_background
-from flowlog.base.clock import SystemClock
 from flowlog.client import groups, offsets, topics
 from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
-from flowlog.client.fallback.partition_reader import KafkaPartitionReader
 from flowlog.client.groups import GroupDetail
-from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.topics import NewTopic, TopicIdentity
@@ -27,7 +25,6 @@ from flowlog.streams.ports import (
     ClusterShape,
     Committed,
     OutRow,
-    PartitionReader,
     TopicPart,
 )
 
@@ -36,15 +33,12 @@ from .upgrade_transaction import transaction
 
 T = TypeVar("T")
 
-_NOT_FOR_STRICT_READERS: Final = "auto.offset.reset", "enable.partition.eof", "isolation.level"
 
-
-class KafkaAdmin(Admin):
+class KafkaAdmin(ClusterLogs, Admin):
     """See `Admin`. It reads and writes records with librdkafka."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self.settings, self.clock = cluster.settings, SystemClock()
-        self._cluster = cluster
+    def __init__(self, cluster: Cluster, transport: str | None = "librdkafka") -> None:
+        super().__init__(cluster, transport)
 
     def describe_cluster(self) -> ClusterShape:
         metadata = self._cluster.metadata()
@@ -72,14 +66,8 @@ class KafkaAdmin(Admin):
     def delete_topic(self, name: str) -> None:
         topics.delete_topic(self._cluster, name)
 
-    def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
-        return offsets.offset_ranges(self._cluster, parts)
-
     def end_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         return offsets.end_offsets(self._cluster, parts)
-
-    def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
-        return offsets.last_stable_offsets(self._cluster, parts)
 
     def offsets_at(self, parts: Collection[Partition], time_ms: int) -> dict[Partition, int]:
         return offsets.offsets_for_time(self._cluster, parts, time_ms)
@@ -88,11 +76,6 @@ class KafkaAdmin(Admin):
         from flowlog.client.compaction import is_compacted  # The protocol takes long to import.
 
         return is_compacted(self._cluster, part, start_offset, end_offset)
-
-    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
-        ignored = _NOT_FOR_STRICT_READERS if is_strict else ()
-        kept = {k: v for k, v in self.settings.properties.items() if k not in ignored}
-        return KafkaPartitionReader(replace(self.settings, properties=kept), is_strict=is_strict)
 
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         cluster = self._cluster

@@ -1,0 +1,43 @@
+"""`ClusterLogs`: the offsets and records of a cluster. It chooses the client that reads them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from flowlog.base.clock import SystemClock
+
+from .bounded import LogAccess, PartitionReader
+from .choice import may_go_direct
+from .cluster import Cluster
+from .direct.partition_reader import DirectPartitionReader
+from .fallback.partition_reader import KafkaPartitionReader
+from .offsets import OffsetRange, Partition, last_stable_offsets, offset_ranges
+
+
+class ClusterLogs(LogAccess):
+    """What a `BoundedReader` needs of a real cluster."""
+
+    def __init__(
+        self, cluster: Cluster, transport: str | None = None, *, committed_only: bool = True
+    ) -> None:
+        """`transport`: see `may_go_direct`."""
+        self.settings, self.clock = cluster.settings, SystemClock()
+        self._cluster = cluster
+        self._transport = transport
+        self._committed_only = committed_only
+
+    @property
+    def is_direct(self) -> bool:
+        """It turns false when a client meets a broker or a record that needs librdkafka."""
+        return may_go_direct(self._cluster.wire.settings, self._transport)
+
+    def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
+        return offset_ranges(self._cluster, parts)
+
+    def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
+        return last_stable_offsets(self._cluster, parts)
+
+    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
+        kind = DirectPartitionReader if self.is_direct else KafkaPartitionReader
+        pinned = self._cluster.wire.settings
+        return kind(pinned, is_strict=is_strict, committed_only=self._committed_only)
