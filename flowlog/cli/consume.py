@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -23,7 +23,7 @@ from .record_text import record_printer
 from .text import bytes_as_text
 
 if TYPE_CHECKING:
-    from flowlog.client.offsets import Partition
+    from flowlog.client.offsets import OffsetRange, Partition
     from flowlog.client.positions import Position
     from flowlog.client.records import ReceivedRecord
     from flowlog.registry.display import Encoding
@@ -108,7 +108,8 @@ def command(
     its last commit is lost. With -g, use -n rather than `| head`: what was written to a pipe is committed.
     Ctrl-C or SIGTERM stops it and prints the record count and rate.
     """
-    from flowlog.client.consuming import RecordReader
+    from flowlog.client.cluster_logs import ClusterLogs
+    from flowlog.client.consuming import GroupConsumer
     from flowlog.client.offsets import partitions_of
 
     from .tail import Tail, TopicChecks
@@ -130,36 +131,34 @@ def command(
     stop = stop or ("end" if exit_at_end else None)
     watch = TopicChecks(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
     wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]
-    reader = RecordReader(cluster, group=group, committed_only=not uncommitted)
+    uncommitted |= cluster.settings.text("isolation.level") == "read_uncommitted"
+    member = GroupConsumer(cluster, group=group, committed_only=not uncommitted) if group else None
     try:
-        with sigterm_as_ctrl_c(), reader:
-            if group is not None:
+        with sigterm_as_ctrl_c(), member or nullcontext():
+            if group and member:
                 ends = _group_ends(cluster, group, wanted, uncommitted) if exit_at_end else None
                 if ends != {}:  # librdkafka can deadlock if it is closed while it joins.
-                    reader.subscribe(topics)
-                    tail.run(reader, watch, ends)
+                    member.subscribe(topics)
+                    tail.read_in_group(member, watch, ends)
             else:
                 first = start or ("start" if stop else "end")
-                starts, ends = read_bounds(cluster, wanted, first, stop, uncommitted)
-                reader.assign(starts)
-                tail.run(reader, watch, ends, by_time=True)
+                ranges = ranges_to_read(cluster, wanted, first, stop, uncommitted)
+                tail.read(ClusterLogs(cluster, committed_only=not uncommitted), ranges, watch)
     except KeyboardInterrupt:
         sys.stdout.flush()
         chosen.note(tail.summary())
-        if group is not None and not tail.is_committed(reader):
+        if member and not tail.is_committed(member):
             chosen.note(f"warning: {_REPEATS}")
         return ExitCode.INTERRUPTED
     finally:
         tail.finish()
     watch.check_ids()
-    if group is not None and not tail.is_committed(reader):
+    if member and not tail.is_committed(member):
         raise FlowlogError(
             f"the last commit of group {group!r} was not confirmed",
             code="COMMIT_FAILED",
             hint=_REPEATS,
         )
-    if group is None and ends is not None:
-        warn_of_open_transactions(reader.reached_ends, ends)
     tail.check_gaps()
     return ExitCode.OK
 
@@ -177,30 +176,30 @@ def sigterm_as_ctrl_c() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before)
 
 
-def read_bounds(
+def ranges_to_read(
     cluster: Any, wanted: list[Partition], start: str, stop: str | None, uncommitted: bool
-) -> tuple[dict[Partition, int], dict[Partition, int] | None]:
-    """Start and end offsets; with `stop`, partitions with nothing to read are omitted."""
-    from flowlog.client.offsets import last_stable_offsets
+) -> dict[Partition, OffsetRange]:
+    """Without `stop`, they have no end. Partitions with nothing to read are omitted."""
+    from flowlog.client.bounded import NO_END
+    from flowlog.client.offsets import OffsetRange, last_stable_offsets
     from flowlog.client.positions import Anchor, resolve
 
-    if (start, stop, uncommitted) == ("end", None, False):  # Open transactions are still to come.
-        return last_stable_offsets(cluster, wanted), None
     first = _position(start)
-    starts = resolve(cluster, first, wanted)
+    if (start, stop, uncommitted) == ("end", None, False):  # Open transactions are still to come.
+        starts = last_stable_offsets(cluster, wanted)
+    else:
+        starts = resolve(cluster, first, wanted)
     for partition, offset in starts.items():
         if first.anchor is Anchor.OFFSET and offset > first.number:
             options.current().note(f"warning: {partition} begins at offset {offset}")
     if stop is None:
-        return starts, None
+        return {p: OffsetRange(offset, NO_END) for p, offset in starts.items()}
     ends = resolve(cluster, _position(stop), wanted)
-    open_ends = {p: end for p, end in ends.items() if end > starts[p]}
-    if not uncommitted:  # A reader that starts behind an open transaction is not told of the end.
-        stable = last_stable_offsets(cluster, open_ends)
-        hidden = {p: offset for p, offset in stable.items() if offset < starts[p]}
-        warn_of_open_transactions(hidden, ends)
-        open_ends = {p: end for p, end in open_ends.items() if p not in hidden}
-    return {p: starts[p] for p in open_ends}, open_ends
+    if not uncommitted:
+        stable = last_stable_offsets(cluster, [p for p in wanted if ends[p] > starts[p]])
+        warn_of_open_transactions(stable, ends)
+        ends = {p: min(ends[p], offset) for p, offset in stable.items()}
+    return {p: OffsetRange(starts[p], end) for p, end in ends.items() if end > starts[p]}
 
 
 def _group_ends(

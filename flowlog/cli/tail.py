@@ -1,15 +1,19 @@
-"""The loop of `flowlog consume`: it prints records, and notices when it cannot get all of them."""
+"""The loops of `flowlog consume`: they print records, and notice when they cannot get all of them."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import closing
+from itertools import chain
+from math import inf
 from typing import Final
 
+from flowlog.client.bounded import NO_END, RECORDS_DELETED, BoundedReader, LogAccess
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
+from flowlog.client.consuming import GroupConsumer
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
-from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.offsets import OffsetRange, Partition, end_offsets
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.time_order import TimeOrder
 from flowlog.client.topics import TopicIdentity, describe_topics
@@ -19,7 +23,8 @@ from . import options
 from .record_text import RecordPrinter
 from .text import short_size
 
-_POLL_S: Final = 0.2
+_POLL_S: Final = 0.05
+_GROUP_POLL_S: Final = 0.2
 CHECK_INTERVAL_S: Final = 5.0
 
 
@@ -29,7 +34,7 @@ class TopicChecks:
     def __init__(
         self, cluster: Cluster, topics: Collection[str], *, group: str | None, follows_growth: bool
     ) -> None:
-        """`follows_growth`: assign new partitions to the reader."""
+        """`follows_growth`: `maybe_check` returns new partitions."""
         self._cluster = cluster
         self._topics = topics
         self._group = group
@@ -38,21 +43,29 @@ class TopicChecks:
         self._checked_s = time.monotonic()
 
     def maybe_check(
-        self, reader: RecordReader, awaited: Collection[Partition], *, progress_s: float
-    ) -> None:
-        """Raises FlowlogError if a topic is gone, or `awaited` partitions are silent and offline."""
+        self, awaited: Mapping[Partition, int], *, progress_s: float
+    ) -> list[Partition]:
+        """Return the partitions to read too. `awaited`: the ends that are still to be reached.
+
+        Raises:
+            FlowlogError: a topic is gone, or a silent partition is offline or has lost its end.
+        """
         if time.monotonic() < self._checked_s + CHECK_INTERVAL_S:
-            return
-        if awaited and progress_s < self._checked_s:
-            end_offsets(self._cluster, awaited)
+            return []
+        added: list[Partition] = []
         for topic, found in self.check_ids().items():
             if found is None:
                 raise ClientError(f"topic {topic!r} was deleted", code=TOPIC_NOT_FOUND)
-            added = range(self._known[topic].partition_count, found.partition_count)
-            if added and self._follows_growth:
-                reader.add_partitions(Partition(topic, number) for number in added)
+            numbers = range(self._known[topic].partition_count, found.partition_count)
+            if numbers and self._follows_growth:
+                added += (Partition(topic, number) for number in numbers)
                 self._known[topic] = found
+        if awaited and progress_s < self._checked_s:
+            ends = end_offsets(self._cluster, awaited)
+            if any(ends[partition] < end for partition, end in awaited.items()):
+                raise _skipped_error()
         self._checked_s = time.monotonic()
+        return added
 
     def check_ids(self) -> dict[str, TopicIdentity | None]:
         """The topics as they are now; empty in an outage. Raises FlowlogError for a recreated one."""
@@ -105,58 +118,84 @@ class Tail:
         self._next_offsets: dict[Partition, int] = {}
         """The offsets to commit after the next flush; they pass transaction markers too."""
 
-    def run(
-        self,
-        reader: RecordReader,
-        watch: TopicChecks,
-        ends: dict[Partition, int] | None,
-        *,
-        by_time: bool = False,
+    def read(
+        self, logs: LogAccess, ranges: Mapping[Partition, OffsetRange], watch: TopicChecks
     ) -> None:
-        """Print until done; `ends` are exclusive, None reads forever.
+        """Print these ranges; if they have ends, merged by timestamp. Raises as `TopicChecks`."""
+        has_ends = all(one.end != NO_END for one in ranges.values())
+        reader = BoundedReader(
+            logs, ranges, patience_s=inf, on_deleted=lambda p, gap: self._note_gap(p, gap.start)
+        )
+        order = TimeOrder(reader) if has_ends and len(reader.left) > 1 else None
+        progress_s = time.monotonic()
+        with closing(reader):
+            while self._left != 0 and reader.left:
+                awaited = {p: one.end for p, one in reader.left.items() if has_ends}
+                if added := watch.maybe_check(awaited, progress_s=progress_s):
+                    reader.add(dict.fromkeys(added, OffsetRange(0, NO_END)))
+                try:
+                    batches = reader.poll(_POLL_S).batches
+                except ClientError as error:
+                    if error.code != RECORDS_DELETED:
+                        raise
+                    watch.check_ids()
+                    if has_ends:
+                        raise _skipped_error() from None
+                    self._follow_truncated(logs, reader, error)
+                    continue
+                if batches:
+                    progress_s = time.monotonic()
+                records = map(ReceivedRecord.of, chain(*batches.values()))
+                self._print(records if order is None else order.merge(records))
 
-        `by_time`: merge the partitions by timestamp, if they have ends.
-        Raises as `TopicChecks`.
-        """
+    def _follow_truncated(self, logs: LogAccess, reader: BoundedReader, error: ClientError) -> None:
+        """A partition that now ends before the reader's position is read from its first record."""
+        self.has_gaps = True
+        options.current().note(f"warning: {error}")
+        for partition, held in logs.offset_ranges(reader.left).items():
+            if held.end < reader.left[partition].start:
+                reader.add({partition: OffsetRange(held.start, NO_END)})
+
+    def read_in_group(
+        self, reader: GroupConsumer, watch: TopicChecks, ends: dict[Partition, int] | None
+    ) -> None:
+        """Print until done; `ends` are exclusive, None reads forever. Raises as `TopicChecks`."""
         open_ends = None if ends is None else dict(ends)
-        order = TimeOrder(ends) if by_time and ends is not None and len(ends) > 1 else None
         progress_s = time.monotonic()
         while self._left != 0 and (open_ends is None or open_ends):
-            records = self._poll(reader, open_ends)
-            if order is not None and open_ends is not None:
-                records = _merged(records, order, reader, open_ends)
-            self._print(records)
-            self._warn_of_gaps(reader)
+            watch.maybe_check(open_ends or {}, progress_s=progress_s)
+            self._print(self._poll_group(reader, open_ends))
+            for part, offset in reader.log.take_skipped().items():
+                self._note_gap(Partition(*part), offset)
             if self._next_offsets:
                 progress_s = time.monotonic()
                 reader.store(self._next_offsets)
                 self._next_offsets = {}
             elif open_ends:
                 _close_what_others_read(reader, open_ends)
-            if self._left != 0 and open_ends != {}:
-                watch.maybe_check(reader, open_ends or (), progress_s=progress_s)
 
-    def _warn_of_gaps(self, reader: RecordReader) -> None:
-        for (topic, number), offset in reader.log.take_skipped().items():
-            self.has_gaps = True
-            options.current().note(
-                f"warning: {topic}-{number} does not have offset {offset}; reading from its first record"
-            )
+    def _note_gap(self, partition: Partition, offset: int) -> None:
+        self.has_gaps = True
+        options.current().note(
+            f"warning: {partition} does not have offset {offset}; reading from its first record"
+        )
 
     def _print(self, records: Iterator[ReceivedRecord]) -> None:
         """Print up to the count, and flush."""
         for record in records:
+            self._record_count += 1
+            self._size_bytes += record.size_bytes
             if self._left != 0 and self._wanted(shown := self._decode(record)):
                 self._show.record(shown)
                 if self._left is not None:
                     self._left -= 1
         self._show.flush()
 
-    def _poll(
-        self, reader: RecordReader, open_ends: dict[Partition, int] | None
+    def _poll_group(
+        self, reader: GroupConsumer, open_ends: dict[Partition, int] | None
     ) -> Iterator[ReceivedRecord]:
         """The next records below their partition's end; partitions that reach it are taken out."""
-        for item in reader.poll(_POLL_S):
+        for item in reader.poll(_GROUP_POLL_S):
             if isinstance(item, Partition):
                 # The last offsets may be transaction markers, which are not delivered.
                 if open_ends is None or item in open_ends:
@@ -176,8 +215,6 @@ class Tail:
             if self._left == 0:
                 self._next_offsets[partition] = item.offset
                 return
-            self._record_count += 1
-            self._size_bytes += item.size_bytes
             self._last_offsets[partition] = item.offset
             self._next_offsets[partition] = item.offset + 1
             yield item
@@ -187,13 +224,9 @@ class Tail:
     def check_gaps(self) -> None:
         """Raises FlowlogError if offsets were deleted before they were read."""
         if self.has_gaps:
-            raise FlowlogError(
-                "offsets were deleted before they were read, so records may be missing",
-                code="RECORDS_SKIPPED",
-                hint="check the topic's retention, and whether it was trimmed",
-            )
+            raise _skipped_error()
 
-    def is_committed(self, reader: RecordReader) -> bool:
+    def is_committed(self, reader: GroupConsumer) -> bool:
         """Whether the reader's group is known to be past all records that were read."""
         return all(reader.confirmed.get(p, 0) > last for p, last in self._last_offsets.items())
 
@@ -211,30 +244,20 @@ class Tail:
         )
 
 
-def _merged(
-    polled: Iterator[ReceivedRecord],
-    order: TimeOrder,
-    reader: RecordReader,
-    open_ends: dict[Partition, int],
-) -> Iterator[ReceivedRecord]:
-    """Add the polled records, yield those that are due, and pause the partitions that are ahead."""
-    for record in polled:
-        order.add(record)
-    yield from order.take(open_ends)
-    paused = order.full
-    order.update_full()
-    for partition in order.full - paused:
-        reader.stop_partition(partition)
-    for partition in (paused - order.full) & open_ends.keys():
-        reader.resume_partition(partition)
+def _skipped_error() -> FlowlogError:
+    return FlowlogError(
+        "offsets were deleted before they were read, so records may be missing",
+        code="RECORDS_SKIPPED",
+        hint="check the topic's retention, and whether it was trimmed",
+    )
 
 
-def _close(reader: RecordReader, open_ends: dict[Partition, int], partition: Partition) -> None:
+def _close(reader: GroupConsumer, open_ends: dict[Partition, int], partition: Partition) -> None:
     if open_ends.pop(partition, None) is not None:
         reader.stop_partition(partition)
 
 
-def _close_what_others_read(reader: RecordReader, open_ends: dict[Partition, int]) -> None:
+def _close_what_others_read(reader: GroupConsumer, open_ends: dict[Partition, int]) -> None:
     """Stop waiting for partitions that other members of the group have read to the end."""
     for partition, offset in reader.committed(open_ends).items():
         if offset >= open_ends[partition]:

@@ -1,11 +1,11 @@
-"""Reading records: chosen partitions from chosen offsets, or as a member of a group."""
+"""Reads records as a member of a user's group, with librdkafka. Without a group, see `bounded`."""
 
 from __future__ import annotations
 
 import re
 import signal
 import threading
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -19,7 +19,6 @@ from .settings import librdkafka_log, new_client
 _BATCH: Final = 500
 _COMMITTED_WAIT_S: Final = 1.0
 _OFFSET_RESET: Final = re.compile(r"(\S+) \[(\d+)\]: offset reset \(at offset (\d+).*out of range")
-_BEGINNING: Final = -2
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -40,14 +39,14 @@ class ConsumerLog:
         return skipped
 
 
-class RecordReader:
+class GroupConsumer:
     """A consumer that yields records and end-of-partition events.
 
-    A context manager. With a group, the offsets given to `store` are committed every 5 seconds,
+    A context manager. The offsets given to `store` are committed every 5 seconds,
     in rebalances and when it closes.
     """
 
-    def __init__(self, cluster: Cluster, *, group: str | None, committed_only: bool) -> None:
+    def __init__(self, cluster: Cluster, *, group: str, committed_only: bool) -> None:
         self.reached_ends: dict[Partition, int] = {}
         """Where each partition ended when `poll` last yielded it."""
         self.confirmed: dict[Partition, int] = {}
@@ -59,7 +58,7 @@ class RecordReader:
         self._group = group
         self._empty_batches = EmptyBatches()
 
-    def __enter__(self) -> RecordReader:
+    def __enter__(self) -> GroupConsumer:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -67,26 +66,10 @@ class RecordReader:
 
     def close(self) -> None:
         """Close the consumer, releasing its partitions. Waits no longer than the timeout."""
-        if self._group is None:
-            self._consumer.close()
-            return
         # Without a coordinator, librdkafka waits for a whole session timeout.
         closing = threading.Thread(target=self._consumer.close, daemon=True)
         closing.start()
         closing.join(self._cluster.timeout_s)
-
-    def assign(self, offsets: Mapping[Partition, int]) -> None:
-        """Read these partitions from these offsets, inclusive."""
-        from confluent_kafka import TopicPartition
-
-        self._consumer.assign([TopicPartition(p.topic, p.number, o) for p, o in offsets.items()])
-
-    def add_partitions(self, partitions: Iterable[Partition]) -> None:
-        """After `assign`: read these too, from their start."""
-        from confluent_kafka import TopicPartition
-
-        added = [TopicPartition(p.topic, p.number, _BEGINNING) for p in partitions]
-        self._consumer.incremental_assign(added)
 
     def subscribe(self, topics: Sequence[str]) -> None:
         """Read the topics together with the group's other members."""
@@ -97,12 +80,6 @@ class RecordReader:
         from confluent_kafka import TopicPartition
 
         self._consumer.pause([TopicPartition(partition.topic, partition.number)])
-
-    def resume_partition(self, partition: Partition) -> None:
-        """Fetch again, from after the last record that `poll` returned."""
-        from confluent_kafka import TopicPartition
-
-        self._consumer.resume([TopicPartition(partition.topic, partition.number)])
 
     def poll(self, timeout_s: float) -> Iterator[ReceivedRecord | Partition]:
         """Records in partition order; a `Partition` says that its end was reached.
@@ -124,8 +101,6 @@ class RecordReader:
                 partition = Partition(message.topic(), message.partition())
                 self.reached_ends[partition] = message.offset()
                 yield partition
-            elif error.name() == "GROUP_AUTHORIZATION_FAILED" and self._group is None:
-                continue  # librdkafka insists on a group, but reads without its coordinator.
             elif not self._empty_batches.explain(message):
                 failure = reading_error(error, message.topic(), self._group)
                 if error.fatal() or not is_transient(failure):
@@ -135,8 +110,6 @@ class RecordReader:
         """Let the group's next commit pass the records below these offsets."""
         from confluent_kafka import KafkaException, TopicPartition
 
-        if self._group is None:
-            return
         for partition, offset in next_offsets.items():
             entry = TopicPartition(partition.topic, partition.number, offset)
             with suppress(KafkaException):  # The partition's new owner reads them again.
@@ -151,8 +124,6 @@ class RecordReader:
         """The offsets that any member of the group has committed, as far as they are known."""
         from confluent_kafka import KafkaException, TopicPartition
 
-        if self._group is None:
-            return {}
         requested = [TopicPartition(p.topic, p.number) for p in partitions]
         try:
             found = self._consumer.committed(requested, timeout=_COMMITTED_WAIT_S)
@@ -162,7 +133,7 @@ class RecordReader:
 
 
 def _consumer(
-    cluster: Cluster, callbacks: Mapping[str, Any], *, group: str | None, committed_only: bool
+    cluster: Cluster, callbacks: Mapping[str, Any], *, group: str, committed_only: bool
 ) -> Any:
     from confluent_kafka import Consumer
 
@@ -177,9 +148,6 @@ def _consumer(
         "fetch.wait.max.ms": 100,
         "fetch.queue.backoff.ms": 5,  # By default a full queue stops fetching for a second.
     }
-    if group is None:
-        config = cluster.settings.for_reader(own)
-    else:
-        config = cluster.settings.librdkafka({**own, "group.id": group})
+    config = cluster.settings.librdkafka({**own, "group.id": group})
     config["enable.auto.offset.store"] = False  # It would pass records that were only fetched.
     return new_client(Consumer, config)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from .offsets import Partition
+from .bounded import BoundedReader
+from .offsets import OffsetRange, Partition
 from .records import ReceivedRecord
 
 BUDGET_BYTES: Final = 128 * 2**20
@@ -27,14 +28,22 @@ class _Buffer:
 class TimeOrder:
     """Buffers records until no unfinished partition can bring an earlier one."""
 
-    def __init__(self, partitions: Collection[Partition]) -> None:
+    def __init__(self, reader: BoundedReader) -> None:
+        self._reader, partitions = reader, reader.left
         self._buffers = {(p.topic, p.number): _Buffer(n, p) for n, p in enumerate(partitions)}
         self._bytes_max = BUDGET_BYTES // len(partitions)
         self._heads: list[tuple[int, int, _Buffer]] = []
-        self.full: set[Partition] = set()
-        """The partitions that are so far ahead that they should not be fetched."""
+        self._paused: dict[Partition, OffsetRange] = {}
+        """What is left of the partitions that are so far ahead that they are not fetched."""
 
-    def add(self, record: ReceivedRecord) -> None:
+    def merge(self, polled: Iterable[ReceivedRecord]) -> Iterator[ReceivedRecord]:
+        """Take the records of the reader's last poll, and yield those whose turn it is."""
+        for record in polled:
+            self._add(record)
+        yield from self._take({*self._reader.left, *self._paused})
+        self._limit_buffers()
+
+    def _add(self, record: ReceivedRecord) -> None:
         """Buffer a partition's next record."""
         buffer = self._buffers[record.topic, record.partition]
         if not buffer.records:
@@ -42,7 +51,7 @@ class TimeOrder:
         buffer.records.append(record)
         buffer.size_bytes += record.size_bytes + RECORD_BYTES
 
-    def take(self, unfinished: Collection[Partition]) -> Iterator[ReceivedRecord]:
+    def _take(self, unfinished: Collection[Partition]) -> Iterator[ReceivedRecord]:
         """The records whose turn it is."""
         if not all(self._buffers[p.topic, p.number].records for p in unfinished):
             return
@@ -56,8 +65,13 @@ class TimeOrder:
             if not buffer.records and buffer.partition in unfinished:
                 return
 
-    def update_full(self) -> None:
-        """A full partition stays so until it is half empty."""
-        most = self._bytes_max
-        large = (b for b in self._buffers.values() if b.size_bytes > most // 2)
-        self.full = {b.partition for b in large if b.size_bytes > most or b.partition in self.full}
+    def _limit_buffers(self) -> None:
+        """Resuming drops what the reader has fetched, so it waits until a paused one is needed."""
+        sizes = {one.partition: one.size_bytes for one in self._buffers.values()}
+        if any(sizes[part] == 0 for part in self._paused):
+            self._reader.add(self._paused)
+            self._paused = {}
+        for part, left in list(self._reader.left.items()):
+            if sizes[part] > self._bytes_max:
+                self._paused[part] = left
+                self._reader.stop(part)

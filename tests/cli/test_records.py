@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partialmethod
 from pathlib import Path
 from typing import Protocol
 from unittest.mock import patch
@@ -22,12 +23,19 @@ from flowlog.cli import consume, tail
 from flowlog.cli.exits import ExitCode
 from flowlog.cli.record_text import RecordPrinter
 from flowlog.client import time_order
+from flowlog.client.bounded import NO_END, BoundedReader
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
+from flowlog.client.consuming import GroupConsumer
 from flowlog.client.groups import alter_offsets, committed_offsets
-from flowlog.client.offsets import Partition
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete_topic
+from flowlog.client.topics import (
+    NewTopic,
+    add_partitions,
+    create_topic,
+    delete_records,
+    delete_topic,
+)
 from flowlog.records import native
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.wire import messages
@@ -256,7 +264,7 @@ def test_a_group_ends_when_another_member_has_read_the_rest(
     def subscribe_to_nothing(*_: object) -> None:
         alter_offsets(cluster, topic, {Partition(topic, 0): 2})
 
-    with patch.object(RecordReader, "subscribe", subscribe_to_nothing):
+    with patch.object(GroupConsumer, "subscribe", subscribe_to_nothing):
         assert ask("consume", topic, "-g", topic, "-e") == ""
 
 
@@ -311,14 +319,14 @@ def test_partitions_that_a_group_has_not_reached_count_as_lag_and_are_reset(
 @contextmanager
 def before_reading(event: Callable[[], object]) -> Iterator[None]:
     """Let something happen once `consume` has found its offsets, and check the topics often."""
-    assign = RecordReader.assign
+    read = tail.Tail.read
 
-    def assign_later(reader: RecordReader, offsets: dict[Partition, int]) -> None:
+    def read_later(*arguments) -> None:
         event()
-        assign(reader, offsets)
+        read(*arguments)
 
     with (
-        patch.object(RecordReader, "assign", assign_later),
+        patch.object(tail.Tail, "read", read_later),
         patch.object(tail, "CHECK_INTERVAL_S", 0.1),
     ):
         yield
@@ -516,6 +524,7 @@ def test_partitions_that_are_read_to_an_end_are_merged_by_time(
 ) -> None:
     """A copy places the records anew. If they came partition by partition, most would be late."""
     monkeypatch.setattr(time_order, "BUDGET_BYTES", budget_bytes)
+    monkeypatch.setattr(BoundedReader, "poll", partialmethod(BoundedReader.poll, limit=100))
     topic, count = f"topic-{uuid4().hex[:8]}", 1_800
     ask("topics", "create", topic, "--partitions", "4")
     for partition in range(3):
@@ -543,3 +552,31 @@ def test_a_copy_that_retention_would_delete_is_refused(
     code, _, err = run(*arguments, stdin=line)
     assert (code != 0, "would delete this record" in err) == (is_refused, is_refused)
     assert ask("consume", topic, "-e") == ("" if is_refused else "v\n")
+
+
+@pytest.mark.parametrize("transport", ["auto", "librdkafka"])
+def test_a_trim_during_a_read_without_a_group_is_an_error_after_the_rest(
+    ask, run, topic, flowlog_broker, monkeypatch, transport
+):
+    monkeypatch.setenv("FLOWLOG_TRANSPORT", transport)
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+    ask("produce", topic, stdin="a\nb\nc\n")
+    with before_reading(lambda: delete_records(cluster, {Partition(topic, 0): 2})):
+        code, out, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-e")
+    assert (code, out) == (1, "c\n")
+    assert "does not have offset 0" in err
+    assert "error[RECORDS_SKIPPED]" in err
+
+
+@pytest.mark.parametrize("transport", ["auto", "librdkafka"])
+@pytest.mark.parametrize(("start", "end", "printed"), [(5, NO_END, "a\n"), (5, 9, ""), (1, 9, "")])
+def test_a_log_that_has_become_shorter_is_an_error(
+    ask, run, topic, flowlog_broker, monkeypatch, transport, start, end, printed
+):
+    monkeypatch.setenv("FLOWLOG_TRANSPORT", transport)
+    ask("produce", topic, stdin="a\n")
+    ranges = {Partition(topic, 0): OffsetRange(start, end)}
+    monkeypatch.setattr("flowlog.cli.consume.ranges_to_read", lambda *_: ranges)
+    monkeypatch.setattr(tail, "CHECK_INTERVAL_S", 0.1)
+    code, out, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-n", "1")
+    assert (code, out, "error[RECORDS_SKIPPED]" in err) == (1, printed, True), err

@@ -31,6 +31,6 @@ def test_markers_after_the_last_record_are_passed_and_records_are_not(
     reader, show = Mock(reached_ends={PARTITION: 4}), Mock()
     reader.poll.return_value = [record(0), *following]
     reader.log.take_skipped.return_value = {}
-    Tail(1, lambda _: True, show).run(reader, Mock(), None)
+    Tail(1, lambda _: True, show).read_in_group(reader, Mock(), None)
     show.record.assert_called_once_with(record(0))
     reader.store.assert_called_once_with({PARTITION: next_offset})

@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 from flowlog.client import consuming
-from flowlog.client.consuming import RecordReader
+from flowlog.client.consuming import GroupConsumer
 from flowlog.client.errors import ClientError
 from flowlog.client.fallback.partition_reader import KafkaPartitionReader
 from flowlog.client.settings import ClientSettings
@@ -32,7 +32,7 @@ def test_batches_without_records_do_not_end_reading_and_a_record_too_large_does(
     events = [[too_large(5), too_large(9)], [too_large(12)], [too_large(12)]]
     consumer = SimpleNamespace(consume=lambda *_: events.pop(0))
     monkeypatch.setattr(consuming, "_consumer", lambda *_, **__: consumer)
-    reader = RecordReader(None, group=None, committed_only=False)  # type: ignore[arg-type]
+    reader = GroupConsumer(None, group="g", committed_only=False)  # type: ignore[arg-type]
 
     assert list(reader.poll(1)) == []
     assert list(reader.poll(1)) == []

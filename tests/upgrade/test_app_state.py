@@ -5,6 +5,7 @@ import shutil
 import struct
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing
+from itertools import chain
 from pathlib import Path
 from uuid import UUID
 
@@ -12,8 +13,8 @@ import pytest
 from confluent_kafka import Producer
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.committed import committed_entries
-from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition, end_offsets, partitions_of
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
@@ -106,12 +107,11 @@ class Shop:
     def found(self):
         """The last value of each key, by its bytes: a key in two spellings shows twice."""
         if self._reader is None:
-            self._reader = RecordReader(self.cluster, group=None, committed_only=True)
-            self._reader.assign({Partition(f"shop-out-{name}", 0): 0 for name in self._names})
-        while items := list(self._reader.poll(0.05)):
-            for item in items:
-                if isinstance(item, ReceivedRecord):
-                    self._outputs[item.topic.removeprefix("shop-out-")].append(item)
+            self._reader = ClusterLogs(self.cluster, "librdkafka").open_reader(is_strict=True)
+            self._reader.assign({(f"shop-out-{name}", 0): 0 for name in self._names})
+        while batches := self._reader.poll(0.05, limit=500).batches:
+            for item in map(ReceivedRecord.of, chain(*batches.values())):
+                self._outputs[item.topic.removeprefix("shop-out-")].append(item)
         last = {name: {r.key: r.value for r in self._outputs[name]} for name in self._names}
         found = {name: sorted(map(int, last[name].values())) for name in [*self._totals, "enum"]}
         for name in WINDOWS:

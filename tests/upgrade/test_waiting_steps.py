@@ -3,13 +3,13 @@
 import json
 import shutil
 from contextlib import closing
+from itertools import chain
 from pathlib import Path
 
 import pytest
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
-from flowlog.client.offsets import Partition
+from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
@@ -69,18 +69,17 @@ def check(bootstrap, running, wanted):
     records = {name: [] for name in wanted}
 
     def found():
-        while items := list(reader.poll(0.05)):
-            for item in items:
-                if isinstance(item, ReceivedRecord):
-                    value = item.value and item.value.decode()
-                    records[item.topic.removeprefix("out-")].append((item.key, value))
+        while batches := reader.poll(0.05, limit=500).batches:
+            for item in map(ReceivedRecord.of, chain(*batches.values())):
+                value = item.value and item.value.decode()
+                records[item.topic.removeprefix("out-")].append((item.key, value))
         streams = {name: [value for _, value in rows] for name, rows in records.items()}
         rows = {key.decode(): value for key, value in dict(records["named"]).items() if value}
         return {name: sorted(streams[name]) for name in wanted if name != "named"} | {"named": rows}
 
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
-    with closing(RecordReader(cluster, group=None, committed_only=True)) as reader:
-        reader.assign({Partition(f"out-{name}", 0): 0 for name in wanted})
+    with closing(ClusterLogs(cluster, "librdkafka").open_reader(is_strict=True)) as reader:
+        reader.assign({(f"out-{name}", 0): 0 for name in wanted})
         running.wait_until(found, wanted)
 
 
