@@ -8,7 +8,6 @@ import re
 import shlex
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -18,9 +17,8 @@ import pytest
 
 from flowlog.cli.main import cli
 from flowlog.cli.options import Options
+from tests.docs.blocks import BLOCK, DOCS, ROOT, blocks
 
-ROOT = Path(__file__).parents[1]
-DOCS = ROOT / "docs"
 PAGES = [
     pytest.param(path, id=path.relative_to(ROOT).as_posix())
     for path in (
@@ -30,30 +28,18 @@ PAGES = [
 ]
 # The reference is generated: its blocks are signatures and usage lines, which cannot run.
 WRITTEN = [page for page in PAGES if not str(page.id).startswith("docs/reference/")]
-BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+# The tutorial has several files; `docs/test_tutorial.py` runs them.
+SINGLE_MODULES = [page for page in WRITTEN if page.id != "docs/guide/first-app.md"]
 
 
-@dataclass(frozen=True)
-class Block:
-    """A fenced block; `line` is that of its first line."""
-
-    language: str
-    text: str
-    line: int
-
-
-def blocks(page: Path, language: str) -> Iterator[Block]:
-    text = page.read_text()
-    for found in BLOCK.finditer(text):
-        if found[1] == language:
-            yield Block(language, found[2], text.count("\n", 0, found.start(2)) + 1)
-
-
-@pytest.mark.parametrize("page", WRITTEN)
+@pytest.mark.parametrize("page", SINGLE_MODULES)
 def test_the_python_on_a_page_runs_from_top_to_bottom(
     page: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """One module a page. Functions that are named as tests are called."""
+    """One module a page. Functions that are named as tests are called.
+
+    The code of other frameworks is marked `py` instead of `python`, and does not run.
+    """
     is_notebook = page.stem == "notebooks"
     module = ModuleType("__main__" if is_notebook else f"guide_{page.stem.replace('-', '_')}")
     monkeypatch.setitem(sys.modules, module.__name__, module)  # dataclasses look their module up
@@ -76,6 +62,8 @@ def commands(page: Path) -> Iterator[tuple[int, list[str]]]:
     """The arguments of every `flowlog` on a page, and its line."""
     for block in blocks(page, "console"):
         for number, line in enumerate(block.text.splitlines(), block.line):
+            if not line.lstrip().startswith(("$ ", "flowlog ", "| ")):
+                continue  # a command's output
             words: list[str] = shlex.split(
                 line.removeprefix("$ ").removesuffix("\\"), comments=True
             )
@@ -99,6 +87,8 @@ def test_the_commands_on_a_page_exist(page: Path) -> None:
                 assert found is not None
                 command = found
                 context = command.make_context(name, rest, parent=context)
+        except click.exceptions.Exit:  # --version and --help end the parsing.
+            continue
         except click.ClickException as error:
             pytest.fail(f"{page.name}:{line}: {error.format_message()}")
 

@@ -3,94 +3,21 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
 from flowlog.base.ports import free_port
+from tests.docs.blocks import commands
+from tests.docs.terminal import Terminal
+from tests.docs.terminal import terminal as terminal
 from tests.e2e.waiting import DEADLINE_S, wait_until
-from tests.test_guide import DOCS, blocks
-
-
-class Terminal:
-    """Runs commands in a folder, with free ports in place of the guide's."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.port = free_port()
-        self.bootstrap = f"127.0.0.1:{self.port}"
-        self._environment = os.environ | {
-            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
-            "FLOWLOG_BOOTSTRAP": self.bootstrap,
-        }
-        self._processes: list[subprocess.Popen[bytes]] = []
-
-    def save(self, name: str, page: str, block: int = 0) -> None:
-        text = list(blocks(DOCS / f"{page}.md", "python"))[block].text
-        (self.folder / name).write_text(text)
-
-    def start(self, command: str, *, until: str) -> subprocess.Popen[bytes]:
-        """Leave a command running once it has printed `until`."""
-        process, output = self._spawn(command)
-        wait_until(lambda: until in output.read_text() or process.poll() is not None, what=command)
-        assert until in output.read_text()
-        return process
-
-    def run(self, command: str) -> str:
-        process, output = self._spawn(command)
-        assert process.wait(2 * DEADLINE_S) == 0, output.read_text()
-        return output.read_text()
-
-    def press_ctrl_c(self, process: subprocess.Popen[bytes]) -> None:
-        os.killpg(process.pid, signal.SIGINT)
-        process.wait(DEADLINE_S)
-
-    def close(self) -> None:
-        for process in reversed(self._processes):
-            with suppress(ProcessLookupError):
-                self.press_ctrl_c(process)
-
-    def _spawn(self, command: str) -> tuple[subprocess.Popen[bytes], Path]:
-        output = self.folder / f"{len(self._processes)}.log"
-        with output.open("wb") as log:
-            process = subprocess.Popen(
-                ["bash", "-o", "pipefail", "-c", command],
-                cwd=self.folder,
-                env=self._environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        self._processes.append(process)
-        return process, output
-
-
-@pytest.fixture
-def terminal(tmp_path: Path) -> Iterator[Terminal]:
-    terminal = Terminal(tmp_path)
-    yield terminal
-    terminal.close()
-
-
-def commands(page: str) -> list[str]:
-    lines = [
-        line for one in blocks(DOCS / f"{page}.md", "console") for line in one.text.split("\n")
-    ]
-    return [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
 
 
 @pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("hello.py", "guide/first-app")
-    dev, produce, consume = commands("guide/first-app")
-    terminal.start(f"{dev} --port {terminal.port}", until="worker started")
+    terminal.save("hello.py", "../README")
+    dev, produce, consume = commands("../README", "A first app")
+    terminal.start(terminal.with_free_ports(dev), until="worker started")
     terminal.run(produce)
     terminal.start(consume, until="hello Ada")
 
@@ -111,9 +38,9 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
 
 
 @pytest.mark.thorough
-def test_the_tutorials_table_counts_from_when_it_is_added(terminal: Terminal) -> None:
-    terminal.save("hello.py", "guide/first-app")
-    _, produce, consume = commands("guide/first-app")
+def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Terminal) -> None:
+    terminal.save("hello.py", "../README")
+    _, produce, consume = commands("../README", "A first app")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
     http = f"--http 127.0.0.1:{free_port()}"
     worker = terminal.start(f"flowlog worker hello.py {http}", until="worker started")
@@ -121,8 +48,8 @@ def test_the_tutorials_table_counts_from_when_it_is_added(terminal: Terminal) ->
     terminal.start(consume, until="hello Ada")
     terminal.press_ctrl_c(worker)
 
-    first, table, _ = blocks(DOCS / "guide" / "first-app.md", "python")
-    (terminal.folder / "hello.py").write_text(first.text + table.text)
+    with (terminal.folder / "hello.py").open("a") as program:
+        program.write('names.by(lambda name: name, name="by-name").count(name="visits")')
     terminal.start(f"flowlog worker hello.py {http}", until="worker started")
     terminal.run(produce)
     get = f"flowlog state get visits Ada {http} -q -o json"

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from flowlog.base.ports import free_ports
 from flowlog.cli.main import main
-from tests.e2e.test_guide_commands import Terminal, commands
+from tests.docs.blocks import commands
+from tests.docs.terminal import Terminal
 from tests.e2e.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
@@ -34,18 +34,14 @@ class Machines(Terminal):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        ports = [self.port, *[port for port in free_ports(3) if port != self.port][:2]]
-        self.addresses = [f"127.0.0.1:{port}" for port in ports]
-        (folder / "flowlog.toml").write_text(SETTINGS)
+        self.addresses = [self.with_free_ports(f"127.0.0.1:{port}") for port in (9092, 9093, 9094)]
+        (self.folder / "flowlog.toml").write_text(SETTINGS)
 
     def commands(self, page: str) -> list[str]:
-        text = "\n".join(commands(page))
-        for port, address in enumerate(self.addresses, 9092):
-            text = text.replace(f"127.0.0.1:{port}", address)
-        return text.split("\n")
+        return [self.with_free_ports(line) for line in commands(page)]
 
     def start_brokers(self, *lines: str) -> list[subprocess.Popen[bytes]]:
-        spawned = [self._spawn(line) for line in lines]
+        spawned = [self.spawn(line) for line in lines]
         for process, output in spawned:
             wait_until(
                 lambda p=process, o=output: "\nready" in f"\n{o.read_text()}" or p.poll(),
@@ -56,7 +52,7 @@ class Machines(Terminal):
 
     def fail(self, *lines: str) -> list[str]:
         """Run these at once; each must end with an error."""
-        spawned = [self._spawn(line) for line in lines]
+        spawned = [self.spawn(line) for line in lines]
         assert all(process.wait(2 * DEADLINE_S) for process, _ in spawned)
         return [output.read_text() for _, output in spawned]
 

@@ -4,9 +4,9 @@ from flowlog.cli.main import main
 from flowlog.client.producing import RecordWriter
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.demo.flight_data import january, report
+from tests.docs.blocks import DOCS, blocks
 from tests.frames.logs import cluster_of
 from tests.own_broker import flowlog_broker as flowlog_broker
-from tests.test_guide import DOCS, blocks
 
 
 def test_each_query_prints_the_answer_below_it(flowlog_broker, capsys):

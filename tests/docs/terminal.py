@@ -1,0 +1,107 @@
+"""A shell in an empty folder, for the commands of the manual."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from flowlog.base.ports import free_port
+from tests.docs.blocks import DOCS, blocks
+from tests.e2e.waiting import DEADLINE_S, wait_until
+
+
+class Terminal:
+    """Runs commands in a folder, with free ports in place of the guide's."""
+
+    def __init__(self, folder: Path) -> None:
+        self._logs = folder
+        self.folder = folder / "work"
+        self.folder.mkdir()
+        self._ports: dict[int, int] = defaultdict(free_port)
+        self.port = self._ports[9092]
+        self.http = f"127.0.0.1:{self._ports[6066]}"
+        self.bootstrap = f"127.0.0.1:{self.port}"
+        self._environment = os.environ | {
+            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+            "FLOWLOG_BOOTSTRAP": self.bootstrap,
+            "FLOWLOG_HTTP": self.http,
+            "FLOWLOG_WORKER_HTTP": f"{self.http}+",
+            "no_proxy": ",".join(filter(None, ["127.0.0.1", os.environ.get("no_proxy")])),
+        }
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    def with_free_ports(self, text: str) -> str:
+        """Replace each loopback address by a free one, always the same for the same port.
+
+        Clients and workers get their default addresses from the environment. `flowlog dev`, and a
+        broker without `--listen` or a configuration file, get them as options.
+        """
+        text = re.sub(
+            r"(?:127\.0\.0\.1|localhost):(\d+)",
+            lambda found: f"127.0.0.1:{self._ports[int(found[1])]}",
+            text,
+        )
+        for command, option in (
+            ("dev(?!.*--port)", f"--port {self.port}"),
+            ("dev(?!.*--http )", f"--http {self.http}"),
+            ("broker(?!.*--(listen|config|profile))", f"--listen {self.bootstrap}"),
+        ):
+            text = re.sub(rf"(?m)^(\$ )?flowlog {command}", rf"\g<0> {option}", text)
+        return text
+
+    def save(self, name: str, page: str, block: int = 0) -> None:
+        text = list(blocks(DOCS / f"{page}.md", "python"))[block].text
+        (self.folder / name).write_text(text)
+
+    def start(self, command: str, *, until: str) -> subprocess.Popen[bytes]:
+        """Leave a command running once it has printed `until`."""
+        process, output = self.spawn(command)
+        wait_until(lambda: until in output.read_text() or process.poll() is not None, what=command)
+        assert until in output.read_text()
+        return process
+
+    def run(self, command: str) -> str:
+        process, output = self.spawn(command)
+        assert process.wait(2 * DEADLINE_S) == 0, output.read_text()
+        return output.read_text()
+
+    def press_ctrl_c(self, process: subprocess.Popen[bytes]) -> None:
+        os.killpg(process.pid, signal.SIGINT)
+        process.wait(DEADLINE_S)
+
+    def close(self) -> None:
+        for process in reversed(self._processes):
+            with suppress(ProcessLookupError):
+                self.press_ctrl_c(process)
+
+    def spawn(self, command: str) -> tuple[subprocess.Popen[bytes], Path]:
+        """Start a command; return its process and the file that gets its output."""
+        output = self._logs / f"{len(self._processes)}.log"
+        with output.open("wb") as log:
+            process = subprocess.Popen(
+                ["bash", "-o", "pipefail", "-c", command],
+                cwd=self.folder,
+                env=self._environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        self._processes.append(process)
+        return process, output
+
+
+@pytest.fixture
+def terminal(tmp_path: Path) -> Iterator[Terminal]:
+    terminal = Terminal(tmp_path)
+    yield terminal
+    terminal.close()
