@@ -22,7 +22,7 @@ from flowlog.testing.broker_process import BrokerProcess
 
 CASES: Final = (("csv", "csv"), ("jsonl", "lines"), ("jsonl", "json"))
 """The file's suffix, and `--format`."""
-_ROWS: Final = """
+ROWS: Final = """
 select i as id, 'customer-' || hash(i) % 50000 as customer,
     ['Berlin', 'Köln', 'Paris, TX', 'Oslo'][1 + i % 4] as city,
     (hash(i + 1) % 100000 / 100)::decimal(10, 2) as total, hash(i + 2) % 20 as items, i % 3 = 0 as paid,
@@ -37,7 +37,7 @@ class Usage(NamedTuple):
     peak_mb: float
 
 
-def _python(*arguments: object) -> Usage:
+def run_python(*arguments: object) -> Usage:
     started_s = time.perf_counter()
     with subprocess.Popen(
         [sys.executable, *map(str, arguments)], stdout=subprocess.DEVNULL
@@ -48,8 +48,8 @@ def _python(*arguments: object) -> Usage:
     return Usage(time.perf_counter() - started_s, used.ru_utime + used.ru_stime, peak_mb)
 
 
-def _duckdb(query: str, target: Path) -> Usage:
-    return _python(
+def duckdb_copy(query: str, target: Path) -> Usage:
+    return run_python(
         "-c", "import duckdb, sys; duckdb.sql(sys.argv[1])", f"copy ({query}) to '{target}'"
     )
 
@@ -59,8 +59,8 @@ def _load(path: Path, form: str, count: int) -> Usage:
 
     with tempfile.TemporaryDirectory() as folder, BrokerProcess(Path(folder)) as broker:
         flowlog = "-m", "flowlog", "-q", "-b", broker.bootstrap
-        _python(*flowlog, "topics", "create", "rows", "-p", 4)
-        usage = _python(*flowlog, "produce", "rows", path, "--format", form)
+        run_python(*flowlog, "topics", "create", "rows", "-p", 4)
+        usage = run_python(*flowlog, "produce", "rows", path, "--format", form)
         reader = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": "benchmark"})
         ends = [reader.get_watermark_offsets(TopicPartition("rows", at))[1] for at in range(4)]
         reader.close()
@@ -68,33 +68,42 @@ def _load(path: Path, form: str, count: int) -> Usage:
     return usage
 
 
-def main() -> None:
-    """Print a line for each case."""
-    parser = argparse.ArgumentParser(description=__doc__)
+def figures(ours: Usage, theirs: Usage) -> str:
+    return (
+        f"{ours.wall_s:11.2f}{theirs.wall_s:10.2f}{ours.wall_s / theirs.wall_s:7.1f}"
+        f"{ours.cpu_s / theirs.cpu_s:11.1f}{ours.peak_mb:9.0f}"
+    )
+
+
+def sizes(description: str) -> tuple[int, int, int, bool]:
+    """The options: rows, rounds, times and quick."""
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--times", type=int, default=10, help="0 leaves out the larger file")
     parser.add_argument("--quick", action="store_true", help="only to see that it runs")
     given = parser.parse_args()
-    rows, rounds, times = (2_000, 1, 0) if given.quick else (given.rows, given.rounds, given.times)
+    return (2_000, 1, 0, True) if given.quick else (given.rows, given.rounds, given.times, False)
+
+
+def main() -> None:
+    """Print a line for each case."""
+    rows, rounds, times, is_quick = sizes(__doc__)
     print("file  --format  flowlog s  DuckDB s  ratio  CPU ratio  peak MB  larger MB")
-    for suffix, form in CASES[:1] if given.quick else CASES:
+    for suffix, form in CASES[:1] if is_quick else CASES:
         with tempfile.TemporaryDirectory() as folder:
             path, target = Path(folder, f"rows.{suffix}"), Path(folder, "out.parquet")
-            _duckdb(_ROWS.format(count=rows), path)
+            duckdb_copy(ROWS.format(count=rows), path)
             pairs = [
-                (_load(path, form, rows), _duckdb(f"from '{path}'", target)) for _ in range(rounds)
+                (_load(path, form, rows), duckdb_copy(f"from '{path}'", target))
+                for _ in range(rounds)
             ]
             ours, theirs = map(min, zip(*pairs, strict=True))
             larger = ""
             if times:
-                _duckdb(_ROWS.format(count=rows * times), path)
+                duckdb_copy(ROWS.format(count=rows * times), path)
                 larger = f"{_load(path, form, rows * times).peak_mb:11.0f}"
-            print(
-                f"{suffix:6}{form:8}{ours.wall_s:11.2f}{theirs.wall_s:10.2f}"
-                f"{ours.wall_s / theirs.wall_s:7.1f}{ours.cpu_s / theirs.cpu_s:11.1f}"
-                f"{ours.peak_mb:9.0f}{larger}"
-            )
+            print(f"{suffix:6}{form:8}{figures(ours, theirs)}{larger}")
 
 
 if __name__ == "__main__":

@@ -15,17 +15,23 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Final
 
+import flowlog as fl
 from benchmarks import report
 from benchmarks.servers import FlowlogServer
 from benchmarks.streams.drain import Drained, WrongAnswersError, drain
 from benchmarks.streams.events import SLOW_MS, answers, events
 from benchmarks.streams.frameworks import FRAMEWORKS
 from benchmarks.streams.inputs import Input
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.control.type_log import publish_types
+from flowlog.streams.transports.direct.transport import admin_of
 
 QUERY: Final = f"select page, sum(ms) as total from {{}} where ms >= {SLOW_MS} group by page"
 JOB: Final = "columns"
@@ -36,6 +42,14 @@ duckdb.execute("set enable_progress_bar = false")
 for page, total in duckdb.sql(sys.argv[1]).fetchall():
     print(json.dumps({"page": page, "total": total}))
 """
+
+
+@dataclass
+class Click:
+    user: str
+    page: str
+    ms: int
+    at: int
 
 
 def run_query(arguments: Sequence[str], count: int) -> Drained:
@@ -81,21 +95,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _ways(bootstrap: str, path: Path, count: int) -> dict[str, Callable[[], Drained]]:
-    source = Input(bootstrap, count)
+    source, typed = Input(bootstrap, count), Input(bootstrap, count)
     with path.open("wb") as file:
         file.writelines(event.encoded() + b"\n" for event in events(count))
-    ours = [
-        "-m",
-        "flowlog",
-        "sql",
-        "-b",
-        bootstrap,
-        "-o",
-        "jsonl",
-        QUERY.format(f'"{source.topic}"'),
-    ]
+    app = fl.App("benchmark")
+    app.table(app.topic(typed.topic, value=Click), agg=fl.agg(ms=fl.sum("ms")), name="total")
+    publish_types(admin_of(Cluster(ClientSettings(bootstrap))), app.topology())
+    ours = ["-m", "flowlog", "sql", "-b", bootstrap, "-o", "jsonl"]
     return {
-        "flowlog sql": partial(run_query, ours, count),
+        "flowlog sql": partial(run_query, [*ours, QUERY.format(f'"{source.topic}"')], count),
+        "with declared types": partial(run_query, [*ours, QUERY.format(f'"{typed.topic}"')], count),
         "DuckDB, from a file": partial(
             run_query, ["-c", _DUCKDB, QUERY.format(f"'{path}'")], count
         ),

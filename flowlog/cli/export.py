@@ -2,29 +2,33 @@
 
 from __future__ import annotations
 
+import codecs
 import os
+import shutil
 import sys
-from collections.abc import Callable
+import tempfile
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, Final
+from itertools import chain
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import click
 
+from flowlog.base.logs import escaped
 from flowlog.base.text_files import user_path
+from flowlog.sql.loading import load_libraries
 
 from . import options
-from .consume import read_bounds, sigterm_as_ctrl_c, warn_of_open_transactions
+from .consume import sigterm_as_ctrl_c
 from .produce import ProduceCommand
 from .progress import progress
 from .record_formats import decoding_options
-from .record_text import RecordPrinter
-from .state import all_entries, http_option
+from .row_files import Texts, csv_lines, is_rewritable, output_file
+from .state import http_option
 from .text import plural
 
 if TYPE_CHECKING:
-    from flowlog.client.records import ReceivedRecord
-
-    from .export_rows import Row
+    from .export_csv import ColumnSpool
 
 _TOPIC_OPTIONS: Final = ("start", "stop", "numbers", "values_only", "key_format", "value_format")
 
@@ -75,8 +79,9 @@ def command(
     is kept in _key_base64 or _value_base64, with a warning. FILE is replaced only when the export is
     complete, and is compressed if it ends in .gz.
     """
-    from . import export_files as files
-    from .export_rows import RECORD_COLUMNS
+    from .export_csv import ColumnSpool
+    from .export_rows import json_lines
+    from .export_sources import TableExport, TopicExport
 
     path = None if file == "-" else user_path(file)
     form = form or _format_of(file)
@@ -85,27 +90,39 @@ def command(
     if given["table"] and any(given[name] for name in _TOPIC_OPTIONS):
         raise click.UsageError("--table exports a whole table, and takes no options for records")
     if form == "parquet":
-        files.parquet_library()
+        load_libraries("an export to Parquet", ["pyarrow.parquet"], extra="parquet")
     is_shown = path is None and sys.stdout.isatty()
     if is_shown and form == "parquet":
         raise click.UsageError("Parquet is not for a terminal; name a FILE")
-    read = _read_table if given["table"] else _read_topic
-    with sigterm_as_ctrl_c(), files.output_file(path) as out, ExitStack() as stack:
-        if form == "jsonl":
-            count = read(topic, given, lambda row: out.write(files.json_line(row)), not is_shown)
-        else:
-            first = () if given["table"] or given["values_only"] else RECORD_COLUMNS
-            # The system's folder for temporary files may be in memory.
-            folder = path.parent if path and os.access(path.parent, os.W_OK) else None
-            spool = files.Spool(stack, folder, first)
-            count = read(topic, given, spool.add, True)
-            with progress("writing", lambda: spool.read_count, count, is_wanted=not is_shown):
-                if form == "csv":
-                    files.write_csv(spool, out, keeps_formulas=keep_formulas, has_mark=bom)
-                else:
-                    files.write_parquet(spool, out)
+    with sigterm_as_ctrl_c(), output_file(path) as out, ExitStack() as stack:
+        source = (TableExport if given["table"] else TopicExport)(topic, given, stack)
+        is_wanted = not (is_shown and form == "jsonl")
+        with progress(
+            f"reading {topic}", lambda: source.count, source.count_max, is_wanted=is_wanted
+        ):
+            if form == "jsonl":
+                out.writelines(map(json_lines, source.rows()))
+            elif form == "csv":
+                spool = ColumnSpool(stack.enter_context(_file_beside(path)), source.own_columns)
+                for rows in source.rows():
+                    spool.add(rows)
+                spool.names |= dict.fromkeys([] if source.count else source.declared_columns())
+            elif is_rewritable(path):
+                source.write_parquet(out)
+            else:
+                source.write_parquet(draft := stack.enter_context(_file_beside(path)))
+                draft.seek(0)
+                shutil.copyfileobj(draft, out)
+        if form == "csv":
+            out.write(codecs.BOM_UTF8 if bom else b"")
+            with progress(
+                "writing", lambda: spool.read_count, source.count, is_wanted=not is_shown
+            ):
+                _write_csv(spool, out, keep_formulas)
+    for warning in dict.fromkeys(source.warnings):
+        options.current().note(escaped(f"warning: {warning}"))
     if path is not None:
-        options.current().note(f"{plural(count, 'row')} written to {path}")
+        options.current().note(f"{plural(source.count, 'row')} written to {path}")
 
 
 def _format_of(file: str) -> str:
@@ -116,64 +133,16 @@ def _format_of(file: str) -> str:
     raise click.UsageError(f"{file} does not end in .csv, .jsonl or .parquet; give --format")
 
 
-def _read_table(
-    table: str, given: dict[str, Any], add: Callable[[Row], object], shows: bool
-) -> int:
-    from .export_rows import entry_row
-
-    count = 0
-    with progress(f"reading {table}", lambda: count, None, is_wanted=shows):
-        for entry in all_entries(given["http"], table):
-            add(entry_row(entry))
-            count += 1
-    return count
-
-
-def _read_topic(
-    topic: str, given: dict[str, Any], add: Callable[[Row], object], shows: bool
-) -> int:
-    from flowlog.client.consuming import RecordReader
-    from flowlog.client.offsets import partitions_of
-    from flowlog.registry.display import open_decoder
-
-    from .export_rows import RecordRows
-    from .tail import Tail, TopicChecks
-
-    cluster = options.current().cluster()
-    watch = TopicChecks(cluster, [topic], group=None, follows_growth=False)
-    wanted = list(partitions_of(cluster, topic, only=given["numbers"]))
-    starts, ends = read_bounds(
-        cluster, wanted, given["start"] or "start", given["stop"] or "end", False
+def _file_beside(path: Path | None) -> IO[bytes]:
+    """The system's folder for temporary files may be in memory."""
+    return tempfile.TemporaryFile(
+        dir=path.parent if path and os.access(path.parent, os.W_OK) else None
     )
-    assert ends is not None
-    with ExitStack() as stack:
-        decoder = open_decoder(cluster, stack, given["registry"])
-        rows = RecordRows(decoder, given["key_format"], given["value_format"], given["values_only"])
-        tail = Tail(None, lambda _: True, _Output(lambda record: add(rows.row_of(record))))
-        reader = stack.enter_context(RecordReader(cluster, group=None, committed_only=True))
-        reader.assign(starts)
-        at_most = sum(end - starts[partition] for partition, end in ends.items())
-        with progress(f"reading {topic}", lambda: rows.count, at_most, is_wanted=shows):
-            tail.run(reader, watch, ends, by_time=True)
-    watch.check_ids()
-    tail.check_gaps()
-    warn_of_open_transactions(reader.reached_ends, ends)
-    for part, count in rows.undecoded_counts.items():
-        options.current().note(
-            f"warning: {plural(count, part)} could not be decoded; see the column _{part}_base64."
-            f" The first is {rows.first_problems[part]}"
-        )
-    return rows.count
 
 
-class _Output(RecordPrinter):
-    """Takes the records of a `Tail`."""
-
-    def __init__(self, take: Callable[[ReceivedRecord], object]) -> None:
-        self._take = take
-
-    def record(self, record: ReceivedRecord) -> None:
-        self._take(record)
-
-    def flush(self) -> None:
-        """The file is flushed at its end."""
+def _write_csv(spool: ColumnSpool, out: IO[bytes], keeps_formulas: bool) -> None:
+    header: list[Texts] = [[name] for name in spool.names]
+    for columns in chain([header], spool.batches()):
+        lines = csv_lines(columns, keeps_formulas=keeps_formulas)
+        # Readers skip a blank line.
+        out.write("\r\n".join([line or '""' for line in lines] + [""]).encode())

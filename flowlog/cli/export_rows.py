@@ -1,139 +1,264 @@
-"""A record or a table's entry as a flat row. A cell is JSON text, so that numbers keep all their digits."""
+"""Records and a table's entries as rows for CSV and JSON Lines, without pyarrow.
+
+A cell keeps the JSON in which it is stored, so that a number keeps all its digits. What is declared
+as a number becomes one.
+"""
 
 from __future__ import annotations
 
-import codecs
-import json
+import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from decimal import Decimal
+from functools import partial
+from itertools import chain, repeat
+from operator import or_
+from typing import Any, Final
 
 import msgspec
+from msgspec import Raw
 
 from flowlog.base.text_values import format_time
+from flowlog.frames.by_time import parts_of
+from flowlog.frames.formats import READS_JSON, Decode, Format, Formats, is_outage, table_key_reading
+from flowlog.frames.json_values import as_json, as_text, from_json
+from flowlog.frames.published import SourceTypes
+from flowlog.schema.model import NULL, DataType
+from flowlog.schema.value_reading import MISFITS, as_object, read_scalar
 
 from . import exact_json
 from .text import bytes_as_text
 
-if TYPE_CHECKING:
-    from flowlog.client.records import ReceivedRecord
-    from flowlog.registry.display import Decoder, Encoding
+Row = dict[str, Any]
+"""Its cells are what msgspec writes as the wanted JSON."""
 
-Row = dict[str, bytes]
-
-NULL: Final = b"null"
 RECORD_COLUMNS: Final = ("_key", "_timestamp", "_partition", "_offset")
 _OWN_NAMES: Final = frozenset(
     {*RECORD_COLUMNS, "_headers", "_deleted", "_key_base64", "_value_base64"}
 )
+_NOT_JSON: Final = ValueError, ArithmeticError, msgspec.DecodeError, RecursionError
+_QUOTED_NUMBER: Final = re.compile(rb'(?m)^"(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?)"$')
 
-_json: Final = msgspec.json.encode
-_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_any: Final = msgspec.json.Decoder(msgspec.Raw).decode
-
-
-def value_cells(data: bytes) -> Row:
-    """A cell for each field of a JSON object. Other JSON, and text, is the cell `value`.
-
-    Raises:
-        UnicodeDecodeError: it is not text.
-    """
-    data = data.removeprefix(codecs.BOM_UTF8)
-    text = data.decode()
-    with suppress(msgspec.DecodeError, RecursionError):
-        if not data.lstrip().startswith(b"{"):
-            return {"value": _in_one_line(bytes(_any(data)).strip())}
-        return {name: _in_one_line(bytes(cell)) for name, cell in _fields(data).items()}
-    with suppress(ValueError):  # Python writes NaN and Infinity, which msgspec does not read.
-        if isinstance(found := exact_json.loads(text), dict):
-            "".join(found).encode()  # A name with half a surrogate pair is none.
-            return {name: exact_json.dumps(one).encode() for name, one in found.items()}
-    return {"value": _json(text)}
-
-
-def _in_one_line(cell: bytes) -> bytes:
-    return b" ".join(cell.splitlines()) if cell[0] in b"[{" else cell
+_lines: Final = msgspec.json.Encoder().encode_lines
+_fields: Final = msgspec.json.Decoder(dict[str, Raw]).decode
+_any: Final = msgspec.json.Decoder(Raw).decode
+_texts: Final = msgspec.json.Decoder(str | None).decode_lines
 
 
 class RecordRows:
-    """Makes rows of records, and counts the keys and values that it cannot decode."""
+    """Makes rows of a topic's messages, and counts the keys and values that it cannot decode."""
 
     def __init__(
-        self, decoder: Decoder, key: Encoding | None, value: Encoding | None, values_only: bool
+        self, formats: Formats, key: Format, value: Format, types: SourceTypes, sample: list[Any]
     ) -> None:
-        self.count = 0
-        self.undecoded_counts: Counter[str] = Counter()
+        self.bad_counts: Counter[str] = Counter()
         self.first_problems: dict[str, str] = {}
-        self._decoder = decoder
-        self._encodings: dict[str, Encoding] = {"key": key or "auto", "value": value or "auto"}
-        self._values_only = values_only
-
-    def row_of(self, record: ReceivedRecord) -> Row:
-        """Raises FlowlogError if the registry is away."""
-        self.count += 1
-        value = {"_deleted": b"true"}
-        if record.value is not None:
-            value = self._cells(record, "value", record.value)
-        if self._values_only:
-            return value
-        row = {
-            "_key": NULL,
-            "_timestamp": _json(format_time(record.timestamp_ms) or None),
-            "_partition": b"%d" % record.partition,
-            "_offset": b"%d" % record.offset,
-        }
-        if record.key is not None:
-            row |= self._cells(record, "key", record.key)
-        if record.headers:
-            row["_headers"] = _json(
-                [(name, one and bytes_as_text(one)) for name, one in record.headers]
-            )
-        return row | value
-
-    def _cells(self, record: ReceivedRecord, part: str, data: bytes) -> Row:
-        try:
-            decoded = self._decoder.decode(data, self._encodings[part]).data
-            if decoded.startswith(b"\0"):
-                raise ValueError("it is binary, or names a schema that is not known")
-            if part == "key":
-                return {"_key": _json(decoded.decode())}
-            cells = value_cells(decoded)
-            return cells if _OWN_NAMES.isdisjoint(cells) else _apart(cells, _OWN_NAMES)
-        except ValueError as error:
-            self.undecoded_counts[part] += 1
-            problem = "it is not UTF-8" if isinstance(error, UnicodeError) else error
-            place = f"at offset {record.offset} of {record.topic}-{record.partition}"
-            self.first_problems.setdefault(part, f"{place}: {problem}")
-            return {f"_{part}_base64": _json(data)}
-
-
-def entry_row(entry: Mapping[str, Any]) -> Row:
-    """A table's entry, as a worker gives it, with its value's fields in place of `value`."""
-    row: Row = {}
-    for name, part in entry.items():
-        data = json.dumps(part, ensure_ascii=False).encode(errors="backslashreplace")
-        is_spread = name == "value" and isinstance(part, dict)
-        row |= (
-            _apart(value_cells(data), frozenset(entry) - {"value"}) if is_spread else {name: data}
+        keys, values = (list(filter(None, parts_of(sample, part))) for part in ("key", "value"))
+        self._key = formats.key_reading(keys, key, types.key)
+        self._decode_key, self._keys_are_text = formats.key_decoder(key), key in ("any", "raw")
+        self._value = formats.value_reading(values, value, types.value)
+        declared = self._value.type
+        is_plain = (
+            declared.kind == "record" and declared.form == "object" and not declared.omits_defaults
         )
-    return row
+        self._keeps_json = self._value.format in READS_JSON and (
+            is_plain or not _is_rewritten(declared)
+        )
+
+    def rows(self, messages: list[Any], *, values_only: bool) -> list[Row]:
+        """Raises FlowlogError if the registry is away."""
+        values = self._whole_batch(parts_of(messages, "value")) or [
+            self._cells(one, "value", self._value_cells) for one in messages
+        ]
+        for field in self._value.type.fields if self._keeps_json else ():
+            if _is_rewritten(field.type):
+                _rewrite(values, field.name, field.type)
+        return values if values_only else list(map(or_, self._own_cells(messages), values))
+
+    def _whole_batch(self, values: list[Any]) -> list[Row] | None:
+        if self._keeps_json and None not in values:
+            with suppress(*_NOT_JSON):
+                text, rows = b" ".join(values).decode(), list(map(_fields, values))
+                if (
+                    "\n" not in text
+                    and "\r" not in text
+                    and _OWN_NAMES.isdisjoint(chain.from_iterable(rows))
+                ):
+                    return rows
+        return None
+
+    def _value_cells(self, data: bytes) -> Row:
+        cells = _stored_cells(data) if self._keeps_json else None
+        if cells is None:
+            not_finite = Raw if data.startswith((b"{", b"[")) else str
+            cells = _declared_cells(self._value.type, self._value.decode(data), not_finite)
+        return _apart(cells, _OWN_NAMES)
+
+    def _own_cells(self, messages: list[Any]) -> list[Row]:
+        keys, times = parts_of(messages, "key"), _time_texts(parts_of(messages, "timestamp"))
+        texts = None
+        with suppress(UnicodeDecodeError):
+            if self._keys_are_text and not self._key and b"\0" not in b"".join(filter(None, keys)):
+                texts = [None if key is None else key.decode() for key in keys]
+        parts = (
+            texts or [None] * len(keys),
+            times,
+            parts_of(messages, "partition"),
+            parts_of(messages, "offset"),
+        )
+        rows = [
+            {"_key": key, "_timestamp": time, "_partition": number, "_offset": offset}
+            for key, time, number, offset in zip(*parts, strict=True)
+        ]
+        for row, message in zip(rows, messages, strict=True) if texts is None else ():
+            row.update(self._cells(message, "key", self._key_cells))
+        for row, headers in zip(rows, parts_of(messages, "headers"), strict=True):
+            if headers:
+                row["_headers"] = [(name, one and bytes_as_text(one)) for name, one in headers]
+        return rows
+
+    def _key_cells(self, data: bytes) -> Row:
+        if self._key:
+            with suppress(Exception):  # The plain decoder reports it, if it is no text either.
+                return {"_key": _cell(self._key.type, self._key.decode(data))}
+        return {"_key": as_text(self._decode_key(data))}
+
+    def _cells(self, message: Any, part: str, convert: Decode) -> Row:
+        if (data := getattr(message, part)()) is None:
+            return {"_deleted": True} if part == "value" else {}
+        try:
+            cells: Row = convert(data)
+        except Exception as error:  # each library has errors of its own
+            if is_outage(error):
+                raise
+            self.bad_counts[part] += 1
+            place = f"at offset {message.offset()} of {message.topic()}-{message.partition()}"
+            self.first_problems.setdefault(part, f"{place}: {error}")
+            cells = {f"_{part}_base64": data}
+        return cells
 
 
-def _apart(cells: Row, taken: frozenset[str]) -> Row:
+def _time_texts(times_ms: list[int]) -> list[str | None]:
+    seconds = {one: format_time(one * 1000) for one in {ms // 1000 for ms in times_ms}}
+    if all(text.endswith("Z") for text in seconds.values()):
+        return [f"{seconds[ms // 1000][:-4]}{ms % 1000:03}Z" for ms in times_ms]
+    return [format_time(ms) or None for ms in times_ms]
+
+
+def _stored_cells(data: bytes) -> Row | None:
+    """A cell for each field of a JSON object. Other JSON is the cell `value`. None if it is not JSON."""
+    with suppress(*_NOT_JSON):
+        text = data.decode("utf-8-sig").strip(" \t\r\n")
+        with suppress(msgspec.DecodeError):
+            line = b" ".join(bytes(_any(text.encode())).splitlines())
+            return _fields(line) if text.startswith("{") else {"value": Raw(line)}
+        # Python writes NaN and Infinity, which msgspec does not read.
+        if text.startswith("{"):
+            found = exact_json.loads(text)
+            "".join(found).encode()  # A name with half a surrogate pair is none.
+            return {name: Raw(exact_json.dumps(one).encode()) for name, one in found.items()}
+    return None
+
+
+def _declared_cells(declared: DataType, value: Any, not_finite: Any = Raw) -> Row:
+    """NaN is bare only if it was so in the stored JSON."""
+    value = _as_declared(declared, value)
+    is_object = isinstance(value, dict) and all(type(name) is str for name in value)
+    return {
+        name: Raw(as_json(one, not_finite))
+        for name, one in (value if is_object else {"value": value}).items()
+    }
+
+
+def _is_rewritten(declared: DataType) -> bool:
+    return any(
+        one.kind in ("decimal", "map") or one.form == "array" or one.omits_defaults
+        for one in declared.walk()
+    )
+
+
+def _rewrite(rows: list[Row], name: str, declared: DataType) -> None:
+    rows = [row for row in rows if type(row.get(name)) is Raw]
+    if declared.kind == "decimal":
+        cells = b"".join(_QUOTED_NUMBER.split(_lines([row[name] for row in rows]))).splitlines()
+        for row, cell in zip(rows, map(Raw, cells), strict=True):
+            row[name] = cell
+        return
+    for row in rows:
+        with suppress(*_NOT_JSON):
+            row[name] = _cell(declared, from_json(bytes(row[name])))
+
+
+def _cell(declared: DataType, value: Any) -> Raw:
+    return Raw(as_json(_as_declared(declared, value), Raw))
+
+
+def _as_declared(declared: DataType, value: Any) -> Any:
+    """With numbers for the strings that spell declared ones, and a dict for each record and map."""
+    value = as_object(declared, value)
+    if type(value) is str and declared.kind in ("int", "float", "decimal", "bool"):
+        with suppress(*MISFITS):
+            typed = read_scalar(declared, value)
+            return Decimal(value) if declared.kind == "decimal" else typed
+    elif type(value) is list and declared.kind == "list":
+        return list(map(partial(_as_declared, declared.items[0]), value))
+    elif type(value) is dict and declared.kind in ("record", "map"):
+        types, other = {one.name: one.type for one in declared.fields}, [NULL, *declared.items][-1]
+        return {name: _as_declared(types.get(name, other), one) for name, one in value.items()}
+    return value
+
+
+def entry_rows(entries: Sequence[Mapping[str, Any]], types: SourceTypes) -> list[Row]:
+    """A table's entries, as a worker gives them, with each value's fields in place of `value`."""
+    rows, key = [], table_key_reading(types.key)
+    for entry in entries:
+        row: Row = {}
+        for name, part in entry.items():
+            is_value = name == "value"
+            row |= (
+                _apart(_declared_cells(types.value.type, part), entry.keys() - {name})
+                if is_value
+                else {name: part}
+            )
+        if key and "key" in entry:
+            with suppress(*_NOT_JSON):
+                row["key"] = _cell(key.type, key.decode(entry["key"].encode()))
+        rows.append(row)
+    return rows
+
+
+def free_name(name: str, taken: Collection[str], fields: Collection[str]) -> str:
     """A field whose name is taken gets `value.` before it."""
-    row = {}
-    for name, cell in cells.items():
-        free = name
-        while free in taken or (free != name and free in cells):
-            free = f"value.{free}"
-        row[free] = cell
-    return row
+    free = name
+    while free in taken or (free != name and free in fields):
+        free = f"value.{free}"
+    return free
 
 
-def cell_text(cell: bytes) -> str | None:
+def _apart(cells: Row, taken: Collection[str]) -> Row:
+    if cells.keys().isdisjoint(taken):
+        return cells
+    return {free_name(name, taken, cells): cell for name, cell in cells.items()}
+
+
+def json_lines(rows: list[Row]) -> bytes:
+    return _lines(rows)
+
+
+def column_texts(rows: Sequence[Row], name: str) -> list[str | None]:
     """A string without its quotes, None for null, and all else as JSON."""
-    if cell.startswith(b'"'):
-        with suppress(msgspec.DecodeError):  # half a surrogate pair
-            return msgspec.json.decode(cell, type=str) if b"\\" in cell else cell[1:-1].decode()
-    return None if cell == NULL else cell.decode()
+    lines = _lines(map(dict.get, rows, repeat(name)))
+    with suppress(msgspec.DecodeError):
+        return _texts(lines)
+    cells = lines.decode().split("\n")[:-1]
+    if b'"' not in lines and b"null" not in lines:
+        return list(cells)
+    return [None if one == "null" else _unquoted(one) if one[0] == '"' else one for one in cells]
+
+
+def _unquoted(cell: str) -> str:
+    try:
+        return msgspec.json.decode(cell, type=str)
+    except msgspec.DecodeError:  # half a surrogate pair
+        return cell

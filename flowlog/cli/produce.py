@@ -173,7 +173,9 @@ def command(
     _save_address_space()
     cluster = chosen.cluster()
     partitions = cluster.partitions_of(topic)
-    encode = record_encoder(topic, formats, value_hint=SCHEMA_HINT if form == "csv" else "")
+    encode, value_type = record_encoder(
+        topic, formats, value_hint=SCHEMA_HINT if form == "csv" else ""
+    )
     # Lines from a pipe may come slowly, and only librdkafka sends while the command waits for them.
     is_bulk = form in ROW_FORMATS or (
         form == "lines" and source.is_file and not (is_split or encode)
@@ -185,7 +187,13 @@ def command(
         from .produce_rows import CheckedRows, RecordRules, reading_options
 
         record_bytes = limit_bytes and record_limit(limit_bytes, common)
-        rules = RecordRules(topic=topic, key=fixed_key, encode=encode, limit_bytes=record_bytes)
+        rules = RecordRules(
+            topic=topic,
+            key=fixed_key,
+            encode=encode,
+            value_type=value_type,
+            limit_bytes=record_bytes,
+        )
         try:
             rows = CheckedRows(
                 file, form, formats, reading_options(formats, encoding, max_bytes), rules
@@ -193,6 +201,7 @@ def command(
         except FlowlogError as error:
             error.hint = _hint(error)
             raise
+        rows.publish_type(cluster)
         lists, total = rows.records(repeat=count is not None), count or rows.row_count
         records = _as_they_are(lists)
     else:

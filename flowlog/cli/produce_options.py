@@ -10,7 +10,7 @@ import click
 F = TypeVar("F", bound=Callable[..., Any])
 
 SCHEMA_HINT: Final = (
-    "a column's type comes from its cells; give the schema's, as in --column id=text"
+    "name the columns as the schema's fields, or give a type, as in --column id=text"
 )
 
 ROW_FORMATS: Final = ("csv", "json", "parquet")

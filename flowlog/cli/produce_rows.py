@@ -21,6 +21,7 @@ import msgspec
 
 from flowlog.base.extras import require
 from flowlog.base.text_files import shown_path, user_path
+from flowlog.client.cluster import Cluster
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import FlowlogError
 from flowlog.io.csv_inference import CsvKinds
@@ -28,6 +29,7 @@ from flowlog.io.csv_rows import CsvConverter, named_columns
 from flowlog.io.csv_table import CsvOptions, CsvTable, places_of
 from flowlog.io.file_rows import RowBlock, content_blocks
 from flowlog.io.json_rows import array_rows, check_json, holds_array, is_json, line_rows, members_of
+from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.windows.calendar import time_zone
 
@@ -40,6 +42,13 @@ from .record_text import unescape
 from .text import plural
 
 _AS_TEXT: Final = {"bytes": "base 64", "duration": "ISO 8601"}
+_CSV_KINDS: Final = {
+    **dict.fromkeys(("int", "float", "decimal"), "number"),
+    **dict.fromkeys(("text", "uuid", "bytes"), "text"),
+    **dict.fromkeys(("list", "set", "tuple", "map", "record"), "json"),
+    "bool": "bool",
+}
+"""For the fields of a schema. A date or a time may also be given as a number, so its cells decide."""
 SPOOL_BYTES_MAX: Final = 512 << 20
 """Checked records wait in a temporary file up to this size. Beyond it, the file is converted twice."""
 
@@ -52,11 +61,13 @@ class RecordRules:
     """What turns a row into a record of the topic.
 
     key: of every record. encode: for another format than JSON. limit_bytes: of a key and its value.
+    value_type: of the schema that `encode` writes.
     """
 
     topic: str
     key: bytes | None
     encode: Callable[[OutgoingRecord], OutgoingRecord] | None
+    value_type: DataType | None
     limit_bytes: int | None
 
 
@@ -72,6 +83,7 @@ class CheckedRows:
     ) -> None:
         self.row_count = 0
         self._rules = rules
+        self._file_type: DataType | None = None
         self._skips, self._key_column = given["skip_bad_rows"], given["key_column"]
         self._file, self._name = _seekable(path), shown_path(path)
         self._is_csv = form == "csv"
@@ -92,6 +104,20 @@ class CheckedRows:
             raise self._invalid(str(error), error.hint) from None
         if not self.row_count:
             _warn(f"{self._name} has no rows")
+
+    def publish_type(self, cluster: Cluster) -> None:
+        """Give SQL and exports the types of a Parquet file. A failure is a warning."""
+        if self._file_type is None or self._rules.value_type is not None:
+            return
+        from flowlog.streams.control.type_log import publish_loaded_type
+        from flowlog.streams.transports.direct.transport import admin_of
+
+        try:
+            publish_loaded_type(admin_of(cluster), self._rules.topic, self._file_type)
+        except FlowlogError as error:
+            _warn(
+                f"the file's types are not published, so SQL and exports will infer them: {error}"
+            )
 
     def records(self, *, repeat: bool) -> Generator[RecordList, None, None]:
         """With `repeat`, again and again."""
@@ -118,7 +144,8 @@ class CheckedRows:
         from flowlog.io.parquet_rows import parquet_rows, parquet_type
 
         self._unit = "row"
-        for field in parquet_type(self._file, self._name).fields:
+        self._file_type = parquet_type(self._file, self._name)
+        for field in self._file_type.fields:
             for kind in sorted({one.kind for one in field.type.walk()} & _AS_TEXT.keys()):
                 _warn(
                     f"JSON has no {kind} type, so column {field.name!r} is text in {_AS_TEXT[kind]}"
@@ -137,7 +164,7 @@ class CheckedRows:
             )
         if self._key_column is not None:
             self._key_at = self._place(self._key_column)
-        found = CsvKinds(table, self._named_kinds(pairs))
+        found = CsvKinds(table, self._schema_kinds() | self._named_kinds(pairs))
         blocks = map(found.add, table.blocks())
         first, guess, is_right = list(itertools.islice(blocks, 1)), found.kinds(), True
         converter, self._spool = CsvConverter(table, named_columns(table, guess)), _Spool()
@@ -202,6 +229,12 @@ class CheckedRows:
         return FlowlogError(
             message, code="INVALID_CSV" if self._is_csv else "INVALID_RECORD", hint=hint
         )
+
+    def _schema_kinds(self) -> dict[int, str]:
+        """An enum may be a name or a number, so its cells decide."""
+        fields = self._rules.value_type.fields if self._rules.value_type else ()
+        kinds = {one.name: _CSV_KINDS.get(one.type.kind) for one in fields if not one.type.symbols}
+        return {at: kind for at, name in enumerate(self._table.names) if (kind := kinds.get(name))}
 
     def _named_kinds(self, pairs: tuple[str, ...]) -> dict[int, str]:
         kinds: dict[int, str] = {}

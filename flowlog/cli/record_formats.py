@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from flowlog.client.records import OutgoingRecord, ReceivedRecord
     from flowlog.registry.display import Encoding
     from flowlog.registry.schemas import SchemaType
+    from flowlog.schema.model import DataType
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -101,22 +102,24 @@ class RecordDecoder:
 
 def record_encoder(
     topic: str, given: dict[str, Any], *, value_hint: str = ""
-) -> Callable[[OutgoingRecord], OutgoingRecord] | None:
+) -> tuple[Callable[[OutgoingRecord], OutgoingRecord] | None, DataType | None]:
     """A function that encodes the JSON in a record's key and value, as `encoding_options` say.
 
-    None if both stay as they are.
+    It is None if both stay as they are. With it comes the type of the values' schema, if they have one.
 
     Raises:
         FlowlogError: the options do not fit, or the registry is away or refuses.
     """
-    key, value = (_part_encoder(topic, part, given) for part in _PARTS)
-    if key is None and value is None:
-        return None
-    return lambda record: replace(
-        record,
-        key=_encoded("key", record.key, key),
-        value=_encoded("value", record.value, value, value_hint),
-    )
+    (key, _), (value, value_type) = (_part_encoder(topic, part, given) for part in _PARTS)
+
+    def encode(record: OutgoingRecord) -> OutgoingRecord:
+        return replace(
+            record,
+            key=_encoded("key", record.key, key),
+            value=_encoded("value", record.value, value, value_hint),
+        )
+
+    return encode if key or value else None, value_type
 
 
 def _encoded(
@@ -132,21 +135,23 @@ def _encoded(
         ) from None
 
 
-def _part_encoder(topic: str, part: str, given: dict[str, Any]) -> Callable[[bytes], bytes] | None:
+def _part_encoder(
+    topic: str, part: str, given: dict[str, Any]
+) -> tuple[Callable[[bytes], bytes] | None, DataType | None]:
     form, file, message = (given[f"{part}_{name}"] for name in ("format", "schema", "message"))
     if form != "registry" and (form if file else message):
         raise click.UsageError(
             f"--{part}-schema and --{part}-message need --{part}-format registry"
         )
     if file is None and form in (None, "raw"):
-        return None
+        return None, None
     from flowlog.registry import display
     from flowlog.registry.client import VARIABLE, named_registry
     from flowlog.registry.schemas import Schema
-    from flowlog.registry.types import require_library
+    from flowlog.registry.types import parse, require_library
 
     if form == "msgpack":
-        return display.json_to_msgpack
+        return display.json_to_msgpack, None
     registry = named_registry(given["registry"])
     if registry is None:
         raise ConfigError(
@@ -160,7 +165,8 @@ def _part_encoder(topic: str, part: str, given: dict[str, Any]) -> Callable[[byt
     else:
         raise ConfigError(f"{file} does not end in {', '.join(_SUFFIXES)}, which give its type")
     try:
-        return display.json_encoder(schema_id, registry.schema(schema_id), message)
+        schema = registry.schema(schema_id)
+        return display.json_encoder(schema_id, schema, message), parse(schema).data_type(message)
     except ValueError as error:
         raise ConfigError(f"{topic}-{part}: {error}") from None
 

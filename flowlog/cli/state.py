@@ -30,6 +30,8 @@ COLUMNS: Final = (
 )
 _WITH_COLUMNS: Final = ("table", "wide", "csv")
 
+Parse = Callable[[bytes], Any]
+
 http_option = click.option(
     "--http",
     default="",
@@ -149,20 +151,30 @@ def scan_command(
         _emit_columns(entries)
 
 
-def all_entries(http: str, table: str) -> Iterator[dict[str, Any]]:
-    """A table's entries from all workers, a page at a time."""
+def whole_table(http: str, table: str, parse: Parse) -> tuple[dict[str, Any], Iterator[list[Any]]]:
+    """A table's entry in a worker's list, and its entries from all workers, a page at a time."""
+    http, answer = _first_answer(
+        http,
+        table,
+        "/v1/tables",
+        {"types": "true"},
+        options.current().timeout_s or RESPONSE_MARGIN_S + 5,
+    )
+    listed = {one["name"]: one for one in answer.get("tables", ())}
     query = {"wait": "5s", "limit": str(PAGE_ROWS)}
-    for answer in _pages(http, table, f"/v1/tables/{quote(table, safe='')}", query):
-        yield from answer["entries"]
+    pages = _pages(http, table, f"/v1/tables/{quote(table, safe='')}", query, parse)
+    return listed.get(table, {}), (page["entries"] for page in pages)
 
 
-def _pages(http: str, table: str, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:
+def _pages(
+    http: str, table: str, path: str, query: dict[str, str], parse: Parse = json.loads
+) -> Iterator[dict[str, Any]]:
     """Each page of an answer; what it may lack is noted once. `query` may change between pages."""
     chosen = options.current()
     # Wait longer than the worker does, so that its more specific error arrives.
     timeout_s = chosen.timeout_s or parse_duration(query["wait"]) / 1000 + RESPONSE_MARGIN_S
     noted: set[str] = set()
-    http, answer = _first_answer(http, table, path, query, timeout_s)
+    http, answer = _first_answer(http, table, path, query, timeout_s, parse)
     while True:
         for text in _warnings(answer):
             if text not in noted:
@@ -172,23 +184,28 @@ def _pages(http: str, table: str, path: str, query: dict[str, str]) -> Iterator[
         if not answer.get("next"):
             return
         query["after"] = answer["next"]
-        answer = query_worker(http, path, query, timeout_s=timeout_s)
+        answer = query_worker(http, path, query, timeout_s=timeout_s, parse=parse)
 
 
 def _first_answer(
-    http: str, table: str | None, path: str, query: Mapping[str, str] | None, timeout_s: float
+    http: str,
+    table: str | None,
+    path: str,
+    query: Mapping[str, str] | None,
+    timeout_s: float,
+    parse: Parse = json.loads,
 ) -> tuple[str, Any]:
     """The worker to go on with, and its answer. If none is named or at the default, look for one."""
     chosen = options.current()
     try:
-        return http, query_worker(http, path, query, timeout_s=timeout_s)
+        return http, query_worker(http, path, query, timeout_s=timeout_s, parse=parse)
     except FlowlogError as error:
         if http or chosen.http().worker or error.code != "CANNOT_CONNECT":
             raise
         from .finding_workers import find_worker
 
         http = find_worker(chosen, table, error)
-    return http, query_worker(http, path, query, timeout_s=timeout_s)
+    return http, query_worker(http, path, query, timeout_s=timeout_s, parse=parse)
 
 
 def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
@@ -203,11 +220,14 @@ def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
     names = [name for name in COLUMNS if any(name in entry for entry in entries)]
     rows = [{name: entry.get(name) for name in names} for entry in entries]
     if options.current().output == "csv" and any(type(row.get("value")) is dict for row in rows):
-        from .export_rows import cell_text, entry_row
+        from flowlog.frames.published import SourceTypes
 
-        spread = list(map(entry_row, rows))
+        from .export_rows import column_texts, entry_rows
+
+        spread = entry_rows(rows, SourceTypes())
         names = list(dict.fromkeys(name for row in spread for name in row))
-        rows = [{name: cell_text(row.get(name, b"null")) for name in names} for row in spread]
+        columns = [column_texts(spread, name) for name in names]
+        rows = [dict(zip(names, cells, strict=True)) for cells in zip(*columns, strict=True)]
     rows = [{name: _cell_value(value) for name, value in row.items()} for row in rows]
     emit(options.current(), [Column(name) for name in names or ("key", "value")], rows)
 
@@ -241,7 +261,12 @@ def table_rows(answer: Any) -> list[dict[str, Any]]:
 
 
 def query_worker(
-    http: str, path: str, query: Mapping[str, str] | None = None, *, timeout_s: float
+    http: str,
+    path: str,
+    query: Mapping[str, str] | None = None,
+    *,
+    timeout_s: float,
+    parse: Parse = json.loads,
 ) -> Any:
     """Query the worker and return its JSON response.
 
@@ -257,7 +282,7 @@ def query_worker(
             body = response.read(_RESPONSE_LIMIT_BYTES)
         if response.status != 200:
             raise _refused(response.status, body, address)
-        return json.loads(body)
+        return parse(body)
     except TimeoutError:
         raise FlowlogError(f"no response from {address}", code="TIMED_OUT") from None
     except OSError as error:

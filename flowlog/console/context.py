@@ -13,7 +13,7 @@ from flowlog.registry.display import open_decoder
 
 from .activities import Activities
 from .catalog import CatalogCache
-from .decoding import Decoder
+from .decoding import DeclaredFormats, Decoder
 from .sampler import Sampler
 
 
@@ -32,7 +32,9 @@ class Context:
         self.activities = Activities(self.cluster, workers)
         self.stack = ExitStack()
         """What is closed with the console."""
-        self.decoder = Decoder(open_decoder(self.cluster, self.stack))
+        self.decoder = Decoder(
+            open_decoder(self.cluster, self.stack), DeclaredFormats(self.cluster)
+        )
 
     def refresh(self) -> None:
         """Call it after a change, so that the next page shows it."""

@@ -1,4 +1,5 @@
-"""Topics and the tables of apps as Arrow record batches. Its modules need pyarrow.
+"""Topics and the tables of apps as Arrow record batches.
 
-`topics.open_topics` and `tables.open_table` each give a `source.Source`.
+`topics.open_topics` and `tables.open_table` each give a `source.Source`. `formats`, `json_values`,
+`published`, `caveats` and `by_time` also serve exports and the console, and need no pyarrow.
 """

@@ -33,10 +33,13 @@ from flowlog.streams.serdes.serde import Serde, plain_of
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 
-from .layout import Layout, fields_of
-from .raw import BATCH_ROWS, batch_of
+from .formats import Formats
+from .layout import Layout
+from .published import SourceTypes
+from .raw import BATCH_ROWS, RAW
+from .records import TopicOptions
 from .source import Batches, Selection, Watch
-from .topics import TopicOptions, open_topics, within
+from .topics import TopicSource, committed_ranges, within
 
 log: Final = logging.getLogger("flowlog.frames")
 
@@ -56,7 +59,7 @@ class Converter:
         self._name, self._key, self._value, self._skips = name, key, value, skips
         self._keys = KeyColumn(plain_of(key))
         self._values = None if is_untyped(value) else ValueColumns(plain_of(value))
-        self._dicts: list[dict[str, Any]] = []
+        self._dicts: list[Any] = []
         self._tables: list[Any] = []
         self._problems: list[str] = []
 
@@ -87,7 +90,7 @@ class Converter:
         if "_offset" in arrays:
             arrays["_deleted"] = pa.array([one is None for one in values], pa.bool_())
         if self._values is None:
-            self._dicts += map(fields_of, values)
+            self._dicts += values
         return pa.table(arrays)
 
     def _refuse(self, raw: Any, error: Exception) -> None:
@@ -111,18 +114,12 @@ class Converter:
         table = pa.concat_tables(self._tables)
         if self._values is None:
             layout = Layout(self._name, [*RECORD_COLUMNS, *table.column_names])
-            layout.learn(self._dicts)
+            layout.learn(rows := list(map(layout.fields_of, self._dicts)))
             layout.settle()
-            for one in layout.mixed():
-                log.warning(
-                    "%s of %s has mixed types (%s), so it is %s",
-                    ".".join(filter(None, one.path)),
-                    self._name,
-                    ", ".join(one.types),
-                    "text" if one.is_text else "JSON text",
-                )
-            for at, column in enumerate(layout.columns.values()):
-                table = table.add_column(at, column.field, layout.array(column, self._dicts))
+            for one in layout.caveats():
+                log.warning("%s", one.text(self._name))
+            for at, (name, column) in enumerate(layout.columns.items()):
+                table = table.add_column(at, column.field, layout.array(name, rows))
         return table
 
 
@@ -145,11 +142,16 @@ def read_topic(
     since_ms, until_ms = time_span(since, until, connection.now_ms())
     selection = Selection(None, since_ms or None, None if until is None else until_ms)
     converter = Converter(topic.name, topic.key_serde_or_text, topic.value_serde, skips=skips)
-    converter.add(_with_own_columns(batch_of([])))
+    converter.add(_with_own_columns(_batch_of([])))
     with closing(_raw_batches(connection, topic.name, selection)) as batches:
         for raw in batches:
             converter.add(_with_own_columns(raw))
     return converter.finish()
+
+
+def _batch_of(records: Sequence[Any]) -> Any:
+    columns = {name: [getattr(one, name) for one in records] for name in RAW.names}
+    return pa.record_batch(columns, schema=RAW)
 
 
 def _with_own_columns(raw: Any) -> Any:
@@ -161,12 +163,16 @@ def _raw_batches(connection: Connection, topic: str, selection: Selection) -> Ba
     if not isinstance(connection, KafkaConnection):
         for part in connection.partitions([topic]):
             if records := list(connection.read(part)):
-                yield within(batch_of(records), selection)
+                yield within(_batch_of(records), selection)
         return
     cluster, watch = connection.cluster, Watch(connection.check_open)
     with ExitStack() as stack:
-        sources = open_topics(cluster, {topic: TopicOptions()}, open_decoder(cluster, stack), watch)
-        yield from sources[topic].raw(selection)
+        ranges, formats = (
+            committed_ranges(cluster, [topic], watch)[topic],
+            Formats(open_decoder(cluster, stack)),
+        )
+        source = TopicSource(cluster, topic, ranges, TopicOptions(), SourceTypes(), formats, watch)
+        yield from source.raw(selection)
     for warning in watch.warnings.values():
         log.warning("%s", warning)
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import codecs
-import json
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, date, datetime, time
+from contextlib import suppress
+from dataclasses import replace
+from datetime import date, datetime, time
 from decimal import Decimal
-from functools import cache
-from math import isfinite
-from typing import Any, Final, Literal
+from functools import cache, lru_cache
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -19,14 +18,33 @@ from flowlog.errors import FlowlogError
 from flowlog.registry.display import UNKNOWN_IDS_MAX, Decoder
 from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
 from flowlog.schema.annotations import describe
+from flowlog.schema.declarations import combined, for_columns
+from flowlog.schema.model import NULL, SCALAR_CLASSES, DataType
+from flowlog.streams.serdes import serde
+from flowlog.streams.serdes.published import UNDECLARED, PartType
+from flowlog.streams.serdes.windowed import session_serde, windowed_serde
 
-Format = Literal["auto", "json", "registry", "msgpack", "debezium", "text", "bytes"]
-"""A topic in "json" or "registry" may have records of both."""
+from .json_values import from_json, json_number
+
+Format = Literal[
+    "auto", "json", "registry", "msgpack", "debezium", "text", "bytes", "any", "raw", "framed"
+]
+"""A topic in "json" or "registry" may have records of both.
+
+The last three are for exports, which look at each record by itself: "raw" is JSON or else text,
+"framed" names a schema, and "any" is one of those or a MessagePack object.
+"""
 Decode = Callable[[bytes], Any]
 """It gives dicts, lists and scalars, or `DELETED`. It may raise anything for other bytes."""
 
+READS_JSON: Final = ("json", "registry", "any", "raw")
 DELETED: Final = object()
-DOUBLE_DIGITS: Final = 17
+_BINARY: Final[Mapping[str, Decode]] = {
+    "msgpack": msgspec.msgpack.decode,
+    **{one.name: one.decode for one in (serde.int32, serde.int64, serde.float64)},
+}
+_AS_TEXT: Final = ("str", "text", "int", "float")
+_WINDOWS: Final[Mapping[str, Any]] = {"windowed": windowed_serde, "session": session_serde}
 _DEBEZIUM_TIMES: Final[Mapping[str, type]] = {
     "Date": date,
     **dict.fromkeys(("Time", "MicroTime"), time),
@@ -34,25 +52,42 @@ _DEBEZIUM_TIMES: Final[Mapping[str, type]] = {
 }
 
 
-def _number(text: str) -> float | Decimal:
-    digits = text.lower().partition("e")[0].replace(".", "").lstrip("-0")
-    value = float(text)
-    return value if len(digits) <= DOUBLE_DIGITS and isfinite(value) else Decimal(text)
+class Reading(NamedTuple):
+    """How a topic's keys or values are decoded, and what is declared about the results."""
+
+    format: str
+    decode: Decode
+    type: DataType = NULL
 
 
-_json: Final = msgspec.json.Decoder(float_hook=_number).decode
+@lru_cache
+def binary_decoder(published: str) -> Decode | None:
+    """For a published format that is not text and names no schema, so its bytes do not show it."""
+    outer, _, inner = published.partition(":")
+    if outer not in _WINDOWS:
+        return _BINARY.get(published)
+    plain: dict[str, Decode] = {
+        "json": from_json,
+        "int": int,
+        "float": float,
+        "str": bytes.decode,
+        "text": bytes.decode,
+    }
+    decode = _BINARY.get(inner) or plain.get(inner, bytes)
+    split = _WINDOWS[outer](replace(serde.BYTES, decode=decode)).decode
+
+    def decode_window(data: bytes) -> dict[str, Any]:
+        window = split(data)
+        return {"key": window.key, "start": window.start, "end": window.end}
+
+    return decode_window
 
 
-def from_json(data: bytes) -> Any:
-    """A number with more digits than a double has is a `Decimal`. NaN is read, as Python writes it."""
-    try:
-        return _json(data)
-    except msgspec.DecodeError:
-        if b"NaN" not in data and b"Infinity" not in data and data[:3] != codecs.BOM_UTF8:
-            raise
-    value = json.loads(data.decode("utf-8-sig"), parse_float=_number)
-    msgspec.json.encode(value)  # It refuses half a surrogate pair.
-    return value
+def table_key_reading(declared: PartType) -> Reading | None:
+    """Like `Formats.key_reading`, for the text that a worker gives for a key."""
+    decode = from_json if declared.format == "json" else _unquoted
+    is_plain = declared.type.kind in ("null", "text")
+    return None if is_plain else Reading(declared.format, decode, declared.type)
 
 
 class Formats:
@@ -61,24 +96,112 @@ class Formats:
     def __init__(self, schemas: Decoder) -> None:
         self._schemas = schemas
         self._unknown: dict[int, str] = {}
+        self._types: dict[int, DataType] = {}
         self._asking = threading.Lock()
 
-    def value_decoder(self, form: Format) -> Decode:
-        """For any format but "auto"."""
+    def value_reading(
+        self, sample: Sequence[bytes], asked: Format, declared: PartType = UNDECLARED
+    ) -> Reading:
+        """A declaration counts only if most values of the sample are in its format."""
+        form: str = asked
+        if asked in ("auto", "any"):
+            binary = binary_decoder(declared.format)
+            if binary and 2 * sum(_attempt(binary, one) is None for one in sample) <= len(sample):
+                return Reading(declared.format, binary, declared.type)
+            found = self.detect(sample) if sample else declared.format
+            is_plain = not any(one.lstrip().startswith((b"{", b"[", b'"')) for one in sample)
+            if (
+                declared.format in _AS_TEXT
+                and is_plain
+                and found not in ("bytes", "msgpack")
+                and not any(map(is_framed, sample))
+            ):
+                return Reading("text", bytes.decode, declared.type)
+            if asked == "auto":
+                form = found if sample or found in ("debezium", "bytes") else "json"
         if form == "debezium":
-            return self._debezium_rows()
-        plain: dict[str, Decode] = {
+            declared = declared if declared.format == form else UNDECLARED
+            return Reading(form, self._debezium_rows(declared), declared.type)
+        if form in ("text", "bytes"):
+            return Reading(
+                form, self._decoder(form), DataType("bytes") if form == "bytes" else NULL
+            )
+        # The class of a Protobuf message says no more than its schema.
+        is_void = declared.format in ("debezium", "bytes", "str") or (
+            declared.format == "protobuf" and sample
+        )
+        own = NULL if is_void else declared.type
+        return Reading(
+            form, self._decoder(form), own if form == "raw" else self._with_schemas(own, sample)
+        )
+
+    def key_reading(
+        self, sample: Sequence[bytes], asked: Format, declared: PartType
+    ) -> Reading | None:
+        """None if the keys have no other type than text or bytes."""
+        form, described = declared.format, declared.type
+        if asked in ("text", "bytes", "raw") or (asked == "msgpack" != form):
+            return None
+        if binary := binary_decoder(form):
+            return Reading(form, binary, described)
+        if form == "debezium" or asked == "debezium":
+            described = described if form == asked and not described.items else NULL
+            reading = Reading("debezium", self._debezium_keys(declared), described)
+        elif form in ("text", "int", "float"):
+            reading = Reading("text", _unquoted, described)
+        else:
+            described = NULL if form in ("str", "bytes") else described
+            described = self._with_schemas(described, sample if all(map(is_framed, sample)) else ())
+            reading = Reading("JSON or of a schema", self._structured, described)
+        return None if reading.type.kind in ("null", "text") else reading
+
+    def key_decoder(self, form: Format) -> Decode:
+        """For keys without a type. With "auto", what is neither text nor of a known schema stays bytes."""
+        if form == "debezium":
+            return self._debezium_keys(UNDECLARED)
+        if form in ("any", "raw"):
+            return lambda data: (
+                self._framed(data) if form == "any" and is_framed(data) else _strict_text(data)
+            )
+        return self._any_key if form == "auto" else self._decoder(form)
+
+    def _decoder(self, form: str) -> Decode:
+        decoders: dict[str, Decode] = {
             "msgpack": msgspec.msgpack.decode,
             "text": bytes.decode,
             "bytes": bytes,
+            "any": self._any_value,
+            "raw": _json_or_text,
+            "framed": self._framed,
         }
-        return plain.get(form, self._structured)
+        return decoders.get(form, self._structured)
 
-    def key_decoder(self, form: Format) -> Decode:
-        """With "auto", what is neither text nor of a known schema stays bytes."""
-        if form == "debezium":
-            return self._debezium_keys()
-        return self._any_key if form == "auto" else self.value_decoder(form)
+    def _with_schemas(self, declared: DataType, sample: Sequence[bytes]) -> DataType:
+        """With what the schemas that the sample names declare."""
+        # In Protobuf, the bytes after the id choose the message.
+        examples = {one[: HEAD_BYTES + 2]: one for one in sample if is_framed(one)}
+        found = {id(one): one for data in examples.values() if (one := _attempt(self._type, data))}
+        own = combined(list(map(for_columns, found.values())), are_alternatives=True)[0]
+        return combined([declared, own])[0]
+
+    def _type(self, data: bytes) -> DataType:
+        name, schema = self._schema(schema_id := id_in(data))
+        if name == "protobuf":
+            from flowlog.schema.protobuf import queried_type
+
+            return queried_type(schema.read(data[HEAD_BYTES:]).DESCRIPTOR)
+        self._framed(data)  # A binary number may only seem to name a schema.
+        if schema_id not in self._types:
+            self._types[schema_id] = schema.data_type()
+        return self._types[schema_id]
+
+    def _any_value(self, data: bytes) -> Any:
+        try:
+            return self._framed(data) if is_framed(data) else _json_or_text(data)
+        except ValueError:
+            if isinstance(value := _attempt(msgspec.msgpack.decode, data), dict) and value:
+                return value
+            raise
 
     def detect(self, values: Sequence[bytes]) -> Format:
         """The format of most of these values."""
@@ -112,9 +235,11 @@ class Formats:
     def _framed(self, data: bytes) -> Any:
         name, schema = self._schema(id_in(data))
         if name == "avro":
-            return schema.read(data, HEAD_BYTES)
+            return schema.read(data, HEAD_BYTES, marks_branches=True)
         if name == "protobuf":
-            return _from_message(schema.read(data[HEAD_BYTES:]))
+            from flowlog.schema.protobuf import queried_value
+
+            return queried_value(schema.read(data[HEAD_BYTES:]))
         return from_json(data[HEAD_BYTES:])
 
     def _schema(self, schema_id: int) -> tuple[str, Any]:
@@ -134,10 +259,14 @@ class Formats:
 
         return PayloadReader(cache(lambda id_: avro_reader(row, self._schema(id_)[1])), row)
 
-    def _debezium_rows(self) -> Decode:
-        read, convert = self._debezium_reader("after"), _debezium_converter()
+    def _debezium_rows(self, declared: PartType) -> Decode:
+        from flowlog.streams.serdes.formats.debezium import OWN_EVENT
+
+        read, convert = self._debezium_reader("after"), _debezium_converter(declared)
 
         def decode(data: bytes) -> Any:
+            if data.startswith(OWN_EVENT):
+                return from_json(data)["after"]
             event, schemas = read(data)
             if event is None or event.get("op") == "d":
                 return DELETED
@@ -147,8 +276,8 @@ class Formats:
 
         return decode
 
-    def _debezium_keys(self) -> Decode:
-        read, convert = self._debezium_reader(None), _debezium_converter()
+    def _debezium_keys(self, declared: PartType) -> Decode:
+        read, convert = self._debezium_reader(None), _debezium_converter(declared)
 
         def decode(data: bytes) -> Any:
             if not (data.startswith(b"{") or is_framed(data)):
@@ -159,15 +288,19 @@ class Formats:
         return decode
 
 
-def _debezium_converter() -> Callable[[Any, Any], dict[str, Any]]:
+def _debezium_converter(declared: PartType) -> Callable[[Any, Any], dict[str, Any]]:
     from flowlog.streams.serdes.formats.debezium_columns import Columns
 
-    convert, type_of = Columns().convert, cache(describe)
+    convert, type_of = Columns(**declared.options).convert, cache(describe)
+    types = {one.name: one.type for one in declared.type.fields}
 
     def cell(name: str, value: Any, schema: Any) -> Any:
+        if (own := types.get(name, declared.type)).kind in SCALAR_CLASSES:
+            with suppress(ValueError):  # The column's caveat then names the value.
+                return convert(name, value, own, schema)
         meaning = schema.get("name", "").rpartition(".")[2]
         if isinstance(value, Decimal) and not schema:
-            return _number(str(value))
+            return json_number(str(value))
         is_bytes = schema.get("type") == "bytes" and not meaning
         kind: Any = bytes if is_bytes else _DEBEZIUM_TIMES.get(meaning, Any)
         return convert(name, value, type_of(kind), schema)
@@ -175,37 +308,25 @@ def _debezium_converter() -> Callable[[Any, Any], dict[str, Any]]:
     return lambda row, schemas: {n: cell(n, one, schemas.get(n, {})) for n, one in row.items()}
 
 
-def _from_message(message: Any) -> Any:
-    """Not Protobuf's JSON form, in which 64-bit integers are text."""
-    name = message.DESCRIPTOR.full_name
-    if name == "google.protobuf.Timestamp" and not message.nanos % 1000:
-        return message.ToDatetime(UTC)
-    if name.startswith("google.protobuf."):
-        if message.DESCRIPTOR.file.name.endswith("wrappers.proto"):
-            return message.value
-        from flowlog.registry.types.protobuf import message_json
-
-        return from_json(message_json(message))
-    return {
-        field.name: None
-        if field.has_presence and not message.HasField(field.name)
-        else _from_field(field, getattr(message, field.name))
-        for field in message.DESCRIPTOR.fields
-    }
+def _json_or_text(data: bytes) -> Any:
+    try:
+        return from_json(data)
+    except (ValueError, ArithmeticError, msgspec.DecodeError, RecursionError):
+        return _strict_text(data).removeprefix("\ufeff")
 
 
-def _from_field(field: Any, value: Any) -> Any:
-    if isinstance(value, int | float | str | bytes):
-        if field.enum_type is None:
-            return value
-        member = field.enum_type.values_by_number.get(value)
-        return str(value) if member is None else member.name
-    if hasattr(value, "DESCRIPTOR"):
-        return _from_message(value)
-    if isinstance(value, Mapping):
-        inner = field.message_type.fields_by_name["value"]
-        return {str(key): _from_field(inner, one) for key, one in value.items()}
-    return [_from_field(field, one) for one in value]
+def _strict_text(data: bytes) -> str:
+    if data.startswith(b"\0"):
+        raise ValueError("it is binary, or names a schema that is not known")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise ValueError("it is not UTF-8") from None
+
+
+def _unquoted(key: bytes) -> Any:
+    """The first release wrote such keys as JSON."""
+    return from_json(key) if key.startswith(b'"') else _strict_text(key)
 
 
 def _attempt(decode: Decode, data: bytes) -> Any:

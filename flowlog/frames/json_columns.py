@@ -7,7 +7,7 @@ them. Both ways decline whatever they might not read exactly as `Layout` does.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -15,15 +15,18 @@ import pyarrow.compute as pc
 import pyarrow.csv
 import pyarrow.json
 
-from .formats import DOUBLE_DIGITS
-from .layout import ValueColumn
-from .shapes import EXACT_IN_DOUBLE, TIME_PATTERNS
+from flowlog.schema.model import DataType
+from flowlog.schema.value_reading import EXACT_IN_DOUBLE, MISFITS, read_scalar
 
-_LONG_FRACTION: Final = r"(^|[\s:,\[])-?(0\.0*[1-9]\d{{{}}}|{})".format(
-    DOUBLE_DIGITS,
-    "|".join(rf"[1-9]\d{{{n}}}\.\d{{{DOUBLE_DIGITS - n}}}" for n in range(DOUBLE_DIGITS)),
-)
-"""A number with more digits than a double has."""
+from .json_values import SAFE_DIGITS, json_number
+from .layout import ValueColumn
+from .value_arrays import column_type, text_array
+
+_LONG_NUMBER: Final = rf"[\s:,\[]-?[\d.]{{{SAFE_DIGITS + 1}}}[\d.eE]"
+_TINY_NUMBER: Final = r"[\s:,\[]-?[\d.]+[eE]-\d{3}"
+"""A double keeps all other numbers below `EXACT_IN_DOUBLE`."""
+_BETWEEN_VALUES: Final = bytes.maketrans(b",:[]{}", b" " * 6)
+_INFERRED_FLOAT: Final = DataType("float", is_inferred=True)
 _EMPTY: Final = pa.scalar(b"", pa.large_binary())
 _NEWLINE: Final = pa.scalar(b"\n", pa.large_binary())
 _NO_FIELDS: Final = pa.scalar(b"{}", pa.large_binary())
@@ -40,37 +43,79 @@ _FLAT_VALUES: Final = {
 
 
 def parse_objects(
-    values: Any, columns: Sequence[ValueColumn], *, allows_others: bool
+    values: Any, columns: Sequence[ValueColumn], known: Sequence[ValueColumn] | None
 ) -> dict[str, Any] | None:
     """An array for each column; None unless every value is null or an object that fits them.
 
     Args:
         values: a `large_binary` array, not empty.
         columns: what to read.
-        allows_others: whether the objects may have more fields.
+        known: if given, the objects must have no other fields than these, at any depth.
     """
-    if any(one.in_json is None for one in columns):
+    allows_others, null_count = known is None, values.null_count
+    types = {one.key: _in_json(one.type) for one in known or columns}
+    if any(one is None for one in types.values()):
         return None
     if values.null_count:
         values = values.fill_null(_NO_FIELDS)
     lines = pc.binary_join_element_wise(values, _EMPTY, _NEWLINE)
     text = lines.buffers()[2][: pc.sum(pc.binary_length(lines)).as_py()]
-    types = {one.key: one.in_json for one in columns}
     try:
         arrays = _split(values, text, types, allows_others)
-        if arrays is None:
-            arrays = _parse(values, text, types, allows_others)
-        if arrays is None or not all(_is_exact(arrays[c.key], c.field.type) for c in columns):
+        is_split = arrays is not None
+        if arrays is None and (arrays := _parse(values, text, types, allows_others)) is None:
             return None
-        return {one.field.name: arrays[one.key].cast(one.field.type) for one in columns}
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
+        if any(one.has_default and arrays[one.key].null_count > null_count for one in columns):
+            return None
+        if unsure := [one.key for one in columns if _has_inferred_floats(one.type)]:
+            for texts in [arrays[key] for key in unsure] if is_split else _long_fractions(text):
+                _check_doubles(texts)
+        return {one.field.name: _typed(one.type, arrays[one.key]) for one in columns}
+    except (*MISFITS, pa.ArrowNotImplementedError):
         return None
+
+
+def _in_json(described: DataType) -> Any:
+    """The type as which Arrow reads it from JSON, or None if it cannot."""
+    match described.kind:
+        case "null":
+            return pa.null()
+        case "bool" | "int" | "float":
+            return column_type(described)
+        case "list":
+            return None if (item := _in_json(described.items[0])) is None else pa.list_(item)
+        case "record" if described.form == "object" and not described.omits_defaults:
+            parts = {one.name: _in_json(one.type) for one in described.fields}
+            return None if any(one is None for one in parts.values()) else pa.struct(parts)
+        case "record" | "map" | "json":
+            return None
+    return None if described.spelling == "mixed" else pa.string()
+
+
+def _typed(described: DataType, array: Any) -> Any:
+    if described.kind == "record":
+        parts = [
+            _typed(f.type, one) for f, one in zip(described.fields, array.flatten(), strict=True)
+        ]
+        return pa.StructArray.from_arrays(parts, array.type.names, mask=array.is_null())
+    if described.kind == "list":
+        items = _typed(described.items[0], array.values)
+        return pa.ListArray.from_arrays(array.offsets, items, mask=array.is_null())
+    if described.kind not in ("null", "bool", "int", "float"):
+        return text_array(described, array)
+    array = array.cast(column_type(described))
+    if described.kind == "float" and (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_IN_DOUBLE:
+        raise ValueError("a double may stand for a larger integer")
+    return array
 
 
 def _split(
     values: Any, text: Any, types: dict[str, Any], allows_others: bool
 ) -> dict[str, Any] | None:
-    """For objects with the fields of the first, in its order, and no comma or escape in a value."""
+    """For objects with the fields of the first, in its order, and no comma or escape in a value.
+
+    It gives the text of the values.
+    """
     starts = _field_starts(values[0].as_py())
     if (
         not starts
@@ -85,10 +130,7 @@ def _split(
         rf"\Q{start}\E(?:{_FLAT_VALUES.get(types.get(key), anything)}|null)"
         for key, start in starts.items()
     ]
-    whole = pa.Array.from_buffers(
-        pa.large_binary(), 1, [None, pa.array([0, text.size]).buffers()[1], text]
-    )
-    if not pc.match_substring_regex(whole, rf"^(?:{','.join(fields)}\}}\n)*$")[0].as_py():
+    if not _has_match(text, rf"^(?:{','.join(fields)}\}}\n)*$"):
         return None
     table = pyarrow.csv.read_csv(
         pa.BufferReader(text),
@@ -102,13 +144,11 @@ def _split(
     )
     if table.num_rows != len(values):
         return None
-    last, arrays = next(reversed(starts)), {}
-    for key, kind in types.items():
-        cells = _cells(table[key].chunk(0), starts[key], "}" if key == last else "", kind)
-        if kind == pa.float64() and _has_long_fraction(cells):
-            return None
-        arrays[key] = pa.nulls(len(cells)) if kind == pa.null() else cells.cast(kind)
-    return arrays
+    last = next(reversed(starts))
+    return {
+        key: _cells(table[key].chunk(0), starts[key], "}" if key == last else "", kind)
+        for key, kind in types.items()
+    }
 
 
 def _field_starts(value: bytes) -> dict[str, str]:
@@ -146,10 +186,7 @@ def _parse(
     )
     table.validate(full=True)  # The parser does not check that text is UTF-8.
     arrays = {key: table.column(at).combine_chunks() for at, key in enumerate(types)}
-    kinds = [kind for key, array in arrays.items() for _, kind in _leaves(array, types[key])]
-    if table.num_rows != len(values) or (pa.float64() in kinds and _has_long_fraction(values)):
-        return None
-    return arrays
+    return arrays if table.num_rows == len(values) else None
 
 
 def _are_in_braces(values: Any) -> bool:
@@ -161,30 +198,35 @@ def _are_in_braces(values: Any) -> bool:
     return bool(pc.all(pc.match_substring_regex(values, r"\}\s*$")).as_py())
 
 
-def _has_long_fraction(texts: Any) -> bool:
-    if (pc.max(pc.binary_length(texts)).as_py() or 0) <= DOUBLE_DIGITS:
-        return False
-    return bool(pc.any(pc.match_substring_regex(texts, _LONG_FRACTION)).as_py())
+def _has_inferred_floats(described: DataType) -> bool:
+    return any(one.kind == "float" and one.is_inferred for one in described.walk())
 
 
-def _leaves(array: Any, kind: Any) -> Iterator[tuple[Any, Any]]:
-    if pa.types.is_struct(kind):
-        for at, field in enumerate(kind):
-            yield from _leaves(array.field(at), field.type)
-    elif pa.types.is_list(kind):
-        yield from _leaves(array.flatten(), kind.value_type)
-    else:
-        yield array, kind
+def _has_match(text: Any, pattern: str) -> bool:
+    whole = pa.Array.from_buffers(
+        pa.large_binary(), 1, [None, pa.array([0, text.size]).buffers()[1], text]
+    )
+    return bool(pc.match_substring_regex(whole, pattern)[0].as_py())
 
 
-def _is_exact(column: Any, column_type: Any) -> bool:
-    """Whether no double stands for a larger integer, and all text for a time is one."""
-    for array, kind in _leaves(column, column_type):
-        if kind == pa.float64():
-            if (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_IN_DOUBLE:
-                return False
-        elif pattern := TIME_PATTERNS.get(kind):
-            are_times = pc.match_substring_regex(array, f"^{pattern}$")
-            if pc.all(are_times).as_py() is False:
-                return False
-    return True
+def _long_fractions(text: Any) -> list[Any]:
+    """An array of those in some JSON, or no array. Raises ValueError for a number near a double's least."""
+    if not _has_match(text, f"{_LONG_NUMBER}|{_TINY_NUMBER}"):
+        return []
+    data = text.to_pybytes().translate(_BETWEEN_VALUES)
+    if _has_match(text, _TINY_NUMBER):
+        raise ValueError("a double may lose the digits of a tiny number")
+    words = _long(pc.ascii_split_whitespace(pa.array([data]).view(pa.string())).flatten())
+    return [words.filter(pc.match_substring_regex(words, r"^-?\d+(\.\d+|(\.\d+)?[eE][-+]?\d+)$"))]
+
+
+def _long(texts: Any) -> Any:
+    return texts.filter(pc.greater(pc.binary_length(texts), SAFE_DIGITS + 1))
+
+
+def _check_doubles(texts: Any) -> None:
+    """Raises one of `MISFITS` if a double would change one of the numbers among them."""
+    long = _long(texts)
+    printed = long.cast(pa.float64()).cast(pa.string())
+    for number in long.filter(pc.not_equal(long, printed)).to_pylist():
+        read_scalar(_INFERRED_FLOAT, json_number(number))

@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
 
 from flowlog.errors import FlowlogError
+from flowlog.schema.declared_finder import finder_for
+from flowlog.schema.inference import TypeFinder
+from flowlog.schema.model import NULL, DataType
+from flowlog.schema.value_reading import MISFITS, as_object
 
-from .shapes import Shape, as_json
-from .source import Mixed
+from .caveats import Caveat, caveats_of
+from .value_arrays import column_type, field_values, value_array
 
 COLUMNS_MAX: Final = 2000
+_STUDIED: Final = 100
+"""Any string fits a column of text, so this many of a sample are looked at to find its caveat."""
 _JSON_MARK: Final = {b"flowlog": b"json"}
 
 Fields = dict[str, Any]
+
+
+class MisfitError(Exception):
+    """The records do not fit the columns, for this reason."""
 
 
 def is_json(field: Any) -> bool:
@@ -24,85 +36,170 @@ def is_json(field: Any) -> bool:
     return bool(field.metadata == _JSON_MARK)
 
 
-def fields_of(value: Any) -> Fields:
-    """The fields of an object. Anything else is the field `value`."""
-    if isinstance(value, dict) and all(type(name) is str for name in value):
-        return value
-    return {} if value is None else {"value": value}
-
-
 @dataclass(frozen=True, slots=True)
 class ValueColumn:
-    """key: the field's name in the values. in_json, signature: see `Shape`."""
+    """key: the field's name in the values. has_default: a value that lacks the field is not null."""
 
     field: Any
     key: str
-    in_json: Any
-    signature: Any
+    type: DataType
+    has_default: bool
 
 
 class Layout:
-    """The fields that have been seen, and a column for each."""
+    """The fields that are declared or have been seen, and a column for each."""
 
-    def __init__(self, source: str, reserved: Collection[str]) -> None:
-        """`reserved`: the names of the record's own columns."""
-        self._source = source
-        self._shapes: dict[str, Shape] = {}
+    def __init__(
+        self,
+        source: str,
+        reserved: Collection[str],
+        declared: DataType = NULL,
+        columns_max: int = COLUMNS_MAX,
+    ) -> None:
+        """`reserved`: the names of the record's own columns. `declared` is from `for_columns`."""
+        self._source, self._declared, self._columns_max = source, declared, columns_max
+        self._types = {one.name: one.type for one in declared.fields}
+        if declared.kind not in ("record", "map", "null"):
+            self._types["value"] = declared
+        self._defaults = {f.name for f in declared.fields if f.default not in (None, "null")}
+        self._finders: dict[str, TypeFinder] = {}
         self._names: dict[str, str] = {}
+        self._as_stored: set[str] = set()
         self._taken = set(reserved)
         self.columns: dict[str, ValueColumn] = {}
         """As of the last `settle`, which replaces it."""
+        for key in self._types:
+            self._add_field(key)
+        self.settle()
 
-    def learn(self, rows: Iterable[Fields]) -> None:
-        """Widen the shapes. Raises TOO_MANY_COLUMNS."""
-        shapes = self._shapes
-        for row in rows:
-            for key, value in row.items():
-                (shapes.get(key) or self._new_shape(key)).add(value)
+    @property
+    def has_defaults(self) -> bool:
+        return bool(self._defaults)
 
-    def _new_shape(self, key: str) -> Shape:
-        if len(self._shapes) == COLUMNS_MAX:
+    def fields_of(self, value: Any) -> Fields:
+        """The fields of an object. Anything else is the field `value`."""
+        found = as_object(self._declared, value)
+        if not isinstance(found, dict) or not all(type(name) is str for name in found):
+            return {} if value is None else {"value": value}
+        return (
+            found | {"value": value}
+            if type(value) is list and "value" in self._as_stored
+            else found
+        )
+
+    def learn(self, rows: Sequence[Fields], *, is_sample: bool = True) -> list[ValueColumn]:
+        """Widen the types. Raises TOO_MANY_COLUMNS.
+
+        Values that fit their column are passed over, except for some of a sample's. It returns
+        those columns.
+        """
+        fitted = []
+        for key in dict.fromkeys(chain.from_iterable(rows)):
+            if key not in self._finders:
+                self._add_field(key)
+            values, column = field_values(rows, key), self.columns.get(self._names[key])
+            if is_sample:
+                present = [one for one in values if one is not None]
+                self._add_values(key, present[:: len(present) // _STUDIED + 1])
+                column = self._column(key)
+            if column and not _awaits_evidence(self._finders[key]):
+                with suppress(*MISFITS):
+                    value_array(column.type, values)
+                    fitted.append(column)
+                    continue
+            self._add_values(key, values)
+        return fitted
+
+    @property
+    def awaits_evidence(self) -> bool:
+        """See `TypeFinder.awaits_evidence`."""
+        return any(map(_awaits_evidence, self._finders.values()))
+
+    def _add_values(self, key: str, values: list[Any]) -> None:
+        for value in values:
+            self._finders[key].add(value)
+
+    def _add_field(self, key: str) -> None:
+        if len(self._finders) == self._columns_max:
             raise FlowlogError(
-                f"the values of {self._source} have over {COLUMNS_MAX:,} different fields",
+                f"the values of {self._source} have over {self._columns_max:,} different fields",
                 code="TOO_MANY_COLUMNS",
-                hint="read them in the format text, and use JSON functions",
+                hint="export them to JSON Lines; in SQL, read them in the format text, and use JSON functions",
             )
         name = key if key and key.isprintable() else f"value.{key!r}"
         while name.lower() in self._taken:  # SQL ignores case.
             name = f"value.{name}"
         self._taken.add(name.lower())
         self._names[key] = name
-        return self._shapes.setdefault(key, Shape(1))
+        self._finders[key] = self._new_finder(key)
+
+    def _new_finder(self, key: str) -> TypeFinder:
+        if self._names[key] in self._as_stored:
+            return TypeFinder(depth=1, only_iso=True)
+        is_map = self._declared.kind == "map"
+        return finder_for(self._declared.items[1] if is_map else self._types.get(key, NULL))
 
     def settle(self) -> None:
         """Make the columns fit all that was learned."""
-        columns = {}
-        for key, shape in self._shapes.items():
-            name, (kind, in_json, fit) = self._names[key], shape.plan()
-            field = pa.field(name, kind, metadata=_JSON_MARK if fit is as_json else None)
-            columns[name] = ValueColumn(field, key, in_json, shape.signature())
-        self.columns = columns
+        self.columns = {name: self._column(key) for key, name in self._names.items()}
 
-    def change(self, columns: Iterable[ValueColumn], *, counts_new_fields: bool) -> str:
-        """What was learned that these columns do not hold; empty if nothing."""
-        for one in columns:
-            if self._shapes[one.key].signature() != one.signature:
-                return f"the field {one.key!r} is not always {one.field.type}"
-        if counts_new_fields and len(self._shapes) > len(self.columns):
-            return f"there is also a field {list(self._shapes)[len(self.columns)]!r}"
-        return ""
+    def _column(self, key: str) -> ValueColumn:
+        described = self._finders[key].data_type()
+        mark = _JSON_MARK if described.kind == "json" else None
+        field = pa.field(self._names[key], column_type(described), metadata=mark)
+        return ValueColumn(field, key, described, key in self._defaults)
 
-    def mixed(self) -> list[Mixed]:
-        """The places whose values have several types, in all that was learned."""
-        return [one for key, shape in self._shapes.items() for one in shape.mixed(self._names[key])]
+    def interpreted(self) -> list[str]:
+        """See `Source.interpreted`."""
+        names = [
+            name
+            for name, column in self.columns.items()
+            for one in column.type.walk()
+            if one.kind in ("date", "datetime", "time", "uuid")
+            or not (one.is_inferred or one.kind in ("bool", "int"))
+        ]
+        return list(dict.fromkeys(names + ["value"] * (self._declared.form == "array")))
+
+    def read_as_stored(self, names: Collection[str]) -> None:
+        """See `Source.read_as_stored`. The columns that change must be learned again."""
+        changed, self._as_stored = self._as_stored.symmetric_difference(names), set(names)
+        for key, name in self._names.items():
+            if name in changed:
+                self._finders[key] = self._new_finder(key)
+        self.settle()
+
+    def caveats(self) -> Iterator[Caveat]:
+        """About all that was learned."""
+        for key, finder in self._finders.items():
+            yield from caveats_of(finder, self._names[key])
 
     def renamed(self) -> dict[str, str]:
         """The columns of fields whose own names could not be used, by field."""
         return {key: name for key, name in self._names.items() if key != name}
 
-    def array(self, column: ValueColumn, rows: Sequence[Fields]) -> Any:
-        """The column of rows that were learned without a `change`."""
-        values, fit = [row.get(column.key) for row in rows], self._shapes[column.key].plan()[2]
-        if fit is not None:
-            values = [None if one is None else fit(one) for one in values]
-        return pa.array(values, column.field.type)
+    def check_fields(self, rows: Sequence[Fields]) -> None:
+        """Raises MisfitError if a field has no column."""
+        if new := set(chain.from_iterable(rows)) - {one.key for one in self.columns.values()}:
+            raise MisfitError(f"there is also a field {min(new)!r}")
+
+    def array(self, name: str, rows: Sequence[Fields]) -> Any:
+        """Raises MisfitError if the rows need another type, or earlier ones another conversion."""
+        old = self.columns[name]
+        values = field_values(rows, old.key)
+        with suppress(*MISFITS):
+            return value_array(old.type, values)
+        self._add_values(old.key, values)
+        new = self._column(old.key)
+        changes = {(a.kind, b.kind) for a, b in zip(old.type.walk(), new.type.walk(), strict=False)}
+        if not new.field.equals(old.field, check_metadata=True) or ("text", "json") in changes:
+            raise MisfitError(f"the field {old.key!r} is not always {old.field.type}")
+        self.columns[name] = new
+        try:
+            return value_array(new.type, values)
+        except MISFITS as error:
+            message = f"a value of {old.key!r} in {self._source} fits no column: {error}"
+            raise FlowlogError(message, code="INVALID_RECORD") from error
+
+
+def _awaits_evidence(finder: TypeFinder) -> bool:
+    return any(one.awaits_evidence for _, one in finder.leaves())

@@ -6,20 +6,21 @@ import struct
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from flowlog.client.bounded import POLL_S, BoundedReader, ReadBounds
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import RecordReader
 from flowlog.client.direct.fetcher import Batch, Fetched, Fetcher
 from flowlog.client.direct.settings import unsupported
-from flowlog.client.errors import TIMED_OUT, TOPIC_NOT_FOUND, ClientError
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.records import ReceivedRecord
-from flowlog.errors import FlowlogError
 from flowlog.records.native import codec
 
+from .by_time import parts_of
 from .source import Batches, Watch
 
 HEADERS: Final = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))
@@ -35,7 +36,8 @@ RAW: Final = pa.schema(
 )
 BATCH_BYTES: Final = 2 << 20
 BATCH_ROWS: Final = 50_000
-_POLL_S: Final = 0.02
+_MARK: Final = r"(?s)^\x00.{12}$"
+_SIGNATURE: Final = r"(?s)\x00flw..$"
 
 
 def read_raw(
@@ -46,78 +48,62 @@ def read_raw(
     Raises:
         FlowlogError: RECORDS_DELETED, RECORDS_DAMAGED, TIMED_OUT, or the cluster's refusal.
     """
-    if ranges := {number: one for number, one in ranges.items() if one.record_count > 0}:
-        read = _by_librdkafka if codec is None or unsupported(cluster.settings) else _directly
-        yield from read(cluster, topic, _Progress(cluster, topic, ranges, watch))
+    left = {Partition(topic, number): one for number, one in ranges.items() if one.record_count > 0}
+    if not left:
+        return
+    read = _by_messages if codec is None or unsupported(cluster.settings) else _directly
+    with closing(read(cluster, left, watch)) as batches:
+        for raw in batches:
+            if topic.endswith("-repartition"):
+                raw = _without_marks(raw)
+            if len(raw):
+                yield raw
 
 
-class _Progress:
-    """How far each partition has been read. `left` has those that are not complete."""
-
-    def __init__(
-        self, cluster: Cluster, topic: str, ranges: Mapping[int, OffsetRange], watch: Watch
-    ) -> None:
-        self.left = dict(ranges)
-        self._topic, self._watch = topic, watch
-        self._patience_s = 3 * cluster.timeout_s
-        self._waited_s = 0.0
-
-    def advance(self, number: int, next_offset: int) -> None:
-        """Everything before this offset has been read."""
-        if (old := self.left.get(number)) and next_offset > old.start:
-            self._watch.read_count += min(next_offset, old.end) - old.start
-            self._waited_s = 0.0
-            self.left[number] = OffsetRange(next_offset, old.end)
-            if next_offset >= old.end:
-                del self.left[number]
-
-    def waited(self, since_s: float, problem: object = None) -> None:
-        """Call it after each poll, with its start. Raises TIMED_OUT, or what the watch raises."""
-        self._watch.check()
-        self._waited_s += min(time.monotonic() - since_s, 1.0)  # The process may have been stopped.
-        if self._waited_s > self._patience_s:
-            number, left = min(self.left.items())
-            raise ClientError(
-                f"cannot read {self._topic}-{number} at offset {left.start}:"
-                f" {problem or 'no response'}",
-                code=TIMED_OUT,
-                try_command="flowlog cluster health",
-            )
-
-    def deleted(self, number: int) -> FlowlogError:
-        """The error for a partition that no longer has the next offset."""
-        return FlowlogError(
-            f"{self._topic}-{number} lost its records at offset {self.left[number].start} while"
-            " they were being read",
-            code="RECORDS_DELETED",
-            hint="try again; if its retention deletes them, read only later records",
-        )
+def _without_marks(raw: Any) -> Any:
+    """A repartition topic also has what its writers tell its readers; see `progress.marks`."""
+    is_mark = pc.and_(raw["key"].is_null(), pc.match_substring_regex(raw["value"], _MARK))
+    raw = raw.filter(pc.invert(is_mark.fill_null(False)))
+    values = pc.replace_substring_regex(raw["value"], _SIGNATURE, "")
+    return raw.set_column(RAW.names.index("value"), "value", values)
 
 
-def _directly(cluster: Cluster, topic: str, progress: _Progress) -> Batches:
-    collected = _Collector(topic)
+def _left_count(bounds: ReadBounds) -> int:
+    return sum(one.record_count for one in bounds.left.values())
+
+
+def _directly(cluster: Cluster, ranges: Mapping[Partition, OffsetRange], watch: Watch) -> Batches:
+    bounds, collected = (
+        ReadBounds(ranges, 3 * cluster.timeout_s, None),
+        _Collector(min(ranges).topic),
+    )
     with closing(Fetcher(cluster.settings, timeout_s=cluster.timeout_s)) as fetcher:
-        fetcher.assign({(topic, number): one.start for number, one in progress.left.items()})
-        while progress.left:
+        fetcher.assign({(part.topic, part.number): one.start for part, one in ranges.items()})
+        while count := _left_count(bounds):
             started_s = time.monotonic()
-            fetched = fetcher.poll_batches(_POLL_S, limit_bytes=BATCH_BYTES)
-            _raise_losses(fetched, progress)
-            progress.waited(started_s, fetcher.brokers.last_error)
-            for number, left in list(progress.left.items()):
-                collected.add(number, fetched.records.get((topic, number), ()), left.end)
-                progress.advance(number, fetcher.position((topic, number)))
-                if number not in progress.left:
-                    fetcher.unassign([(topic, number)])
+            fetched = fetcher.poll_batches(POLL_S, limit_bytes=BATCH_BYTES)
+            _raise_losses(fetched, bounds)
+            watch.check()
+            bounds.note_wait(
+                time.monotonic() - started_s, fetcher.brokers.last_error or "no response"
+            )
+            for part, left in list(bounds.left.items()):
+                key = part.topic, part.number
+                collected.add(part.number, fetched.records.get(key, ()), left.end)
+                bounds.advance(part, fetcher.position(key))
+                if part not in bounds.left:
+                    fetcher.unassign([key])
+            watch.read_count += count - _left_count(bounds)
             if collected.is_full:
                 yield collected.take()
     if collected.count:
         yield collected.take()
 
 
-def _raise_losses(fetched: Fetched[Batch], progress: _Progress) -> None:
+def _raise_losses(fetched: Fetched[Batch], bounds: ReadBounds) -> None:
     for jump in fetched.jumps:
-        if jump.part[1] in progress.left:
-            raise progress.deleted(jump.part[1])
+        if (part := Partition(*jump.part)) in bounds.left:
+            bounds.note_loss(part, jump.new_offset)
     for error in fetched.errors:
         if error.code == TOPIC_NOT_FOUND:
             raise error
@@ -185,36 +171,28 @@ def _header_names(names: Any) -> Any:
         return pa.array([name.decode(errors="replace") for name in names.to_pylist()])
 
 
-def _by_librdkafka(cluster: Cluster, topic: str, progress: _Progress) -> Batches:
-    records: list[ReceivedRecord] = []
-    size_bytes = 0
-    with RecordReader(cluster, group=None, committed_only=True) as reader:
-        reader.assign({Partition(topic, n): one.start for n, one in progress.left.items()})
-        while progress.left:
-            started_s = time.monotonic()
-            items = list(reader.poll(_POLL_S))
-            progress.waited(started_s)
-            for _, number in reader.log.take_skipped():
-                if number in progress.left:
-                    raise progress.deleted(number)
-            for item in items:
-                if isinstance(item, ReceivedRecord) and (left := progress.left.get(item.partition)):
-                    if left.start <= item.offset < left.end:
-                        records.append(item)
-                        size_bytes += item.size_bytes
-                    progress.advance(item.partition, item.offset + 1)
-                    if item.partition not in progress.left:
-                        reader.stop_partition(Partition(topic, item.partition))
-            for partition, end in reader.reached_ends.items():
-                progress.advance(partition.number, end)
-            if size_bytes >= BATCH_BYTES or len(records) >= BATCH_ROWS:
-                yield batch_of(records)
-                records, size_bytes = [], 0
-    if records:
-        yield batch_of(records)
+def _by_messages(
+    cluster: Cluster, ranges: Mapping[Partition, OffsetRange], watch: Watch
+) -> Batches:
+    from flowlog.streams.transports.kafka.admin import KafkaAdmin
+
+    with closing(
+        BoundedReader(KafkaAdmin(cluster), ranges, patience_s=3 * cluster.timeout_s)
+    ) as reader:
+        while count := _left_count(reader):
+            messages = list(chain(*reader.poll().batches.values()))
+            watch.check()
+            watch.read_count += count - _left_count(reader)
+            if messages:
+                yield batch_of(messages)
 
 
-def batch_of(records: Sequence[ReceivedRecord]) -> Any:
+def batch_of(messages: list[Any]) -> Any:
     """A batch of `RAW`."""
-    columns = {name: [getattr(one, name) for one in records] for name in RAW.names}
+    columns = {name: parts_of(messages, name.removesuffix("_ms")) for name in RAW.names}
+    if any(headers := columns["headers"]):
+        columns["headers"] = [one or () for one in headers]
+    else:
+        starts = pa.nulls(len(messages) + 1, pa.int32()).fill_null(0)
+        columns["headers"] = pa.ListArray.from_arrays(starts, pa.nulls(0, HEADERS.value_type))
     return pa.record_batch(columns, schema=RAW)

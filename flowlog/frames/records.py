@@ -3,26 +3,36 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from base64 import b64encode
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from flowlog.errors import FlowlogError
+from flowlog.schema.value_reading import MISFITS
 
-from .formats import DELETED, Decode, Format, Formats, is_outage
+from .caveats import Caveat
+from .formats import DELETED, READS_JSON, Format, Formats, is_outage
 from .json_columns import parse_objects
-from .layout import Fields, Layout, ValueColumn, fields_of
+from .json_values import object_decoder
+from .keys import KeyLayout, text_keys
+from .layout import COLUMNS_MAX, Fields, Layout, MisfitError, ValueColumn
+from .published import SourceTypes
 from .raw import HEADERS
-from .shapes import as_json
-from .source import TIME, Mixed
+from .source import TIME
+from .value_arrays import text_array
 
 OnError = Literal["fail", "null"]
 
+UNDECODED: Final = ("_key_base64", "_value_base64")
+"""A scan that names these columns gets the bytes that could not be decoded there."""
 _OWN: Final = {
-    "_key": pa.string(),
     "_timestamp": TIME,
     "_partition": pa.int32(),
     "_offset": pa.int64(),
@@ -32,8 +42,19 @@ _OWN: Final = {
 _TIME_MAX_MS: Final = 2**63 // 1000 - 1
 
 
-class MisfitError(Exception):
-    """The records do not fit the columns, for this reason."""
+@dataclass(frozen=True, slots=True)
+class TopicOptions:
+    """How to decode a topic.
+
+    on_error: with "null", what cannot be decoded is null, and the watch gets a warning.
+    samples_all: find the columns from all records, at the price of reading them twice.
+    """
+
+    key: Format = "auto"
+    value: Format = "auto"
+    on_error: OnError = "fail"
+    samples_all: bool = False
+    columns_max: int = COLUMNS_MAX
 
 
 @dataclass(slots=True)
@@ -41,65 +62,94 @@ class Plan:
     """What one scan converts, and the keys and values that it could not decode."""
 
     schema: Any
-    values: list[ValueColumn]
-    is_strict: bool
-    """Whether all fields are read, so that a new one shows."""
+    values: list[str]
+    finds_new_fields: bool
     on_error: OnError
-    bad_count: int = 0
-    first_problem: str = ""
+    bad_counts: Counter[str] = field(default_factory=Counter)
+    first_problems: dict[str, str] = field(default_factory=dict)
+    """Like the counts, by "key", "value" or "timestamp"."""
 
 
 class RecordColumns:
     """Converts the batches of one topic. Any thread may call it."""
 
     def __init__(
-        self, topic: str, formats: Formats, key: Format | Decode, value: Format | Decode
+        self,
+        topic: str,
+        formats: Formats,
+        options: TopicOptions,
+        types: SourceTypes,
+        sample: Sequence[Any],
     ) -> None:
-        """`value` is not "auto"."""
-        self.layout = Layout(topic, _OWN)
-        self._topic = topic
-        self._key_format, self._value_format = key, value
-        if key == "auto" and value == "debezium":
-            self._key_format = key = "debezium"
-        self._decode_key = key if callable(key) else formats.key_decoder(key)
-        self._decode_value = value if callable(value) else formats.value_decoder(value)
-        self._key_type = pa.binary() if key == "bytes" else pa.string()
+        """The raw batches in `sample` show the formats."""
+        keys, values = (
+            [one for raw in sample for one in raw[part].drop_null().to_pylist()]
+            for part in ("key", "value")
+        )
+        self.reading = formats.value_reading(values, options.value, types.value)
+        self.layout = Layout(
+            topic, ["_key", *_OWN, *UNDECODED], self.reading.type, options.columns_max
+        )
+        key = options.key
+        if key == "auto" and self.reading.format == "debezium":
+            key = "debezium"
+        declared, is_text = (
+            formats.key_reading(keys, key, types.key),
+            key in ("auto", "text", "any", "raw"),
+        )
+        self._key = KeyLayout(topic, declared, is_text=is_text, is_bytes=key == "bytes")
+        self._decode_key = formats.key_decoder(key)
+        self._topic, self._types = topic, types
         self._decoding = threading.Lock()
 
     @property
     def schema(self) -> Any:
         """The values' columns, then the record's."""
-        own = {**_OWN, "_key": self._key_type}
-        return pa.schema([*(one.field for one in self.layout.columns.values()), *own.items()])
+        return pa.schema(
+            [*(one.field for one in self.layout.columns.values()), self._key.field, *_OWN.items()]
+        )
 
     def plan(self, names: Sequence[str] | None, finds_new_fields: bool, on_error: OnError) -> Plan:
         """For a scan of these columns, or all."""
-        schema, known = self.schema, self.layout.columns
+        schema = self.schema
         if names is not None:
-            schema = pa.schema([schema.field(name) for name in names])
-        values = [known[name] for name in schema.names if name in known]
-        is_strict = finds_new_fields or any(_has_struct(one.field.type) for one in values)
-        return Plan(schema, values, is_strict, on_error)
+            schema = pa.schema(
+                [(n, pa.string()) if n in UNDECODED else schema.field(n) for n in names]
+            )
+        values = [name for name in schema.names if name in self.layout.columns]
+        return Plan(schema, values, finds_new_fields, on_error)
 
-    def learn(self, raw: Any) -> bool:
+    def learn(self, raw: Any, *, is_sample: bool = False) -> list[ValueColumn]:
         """Widen the columns to hold these records. Those that cannot be decoded are passed over.
 
-        Returns whether the values fitted at once. Their digits are not noted then.
+        Returns as `Layout.learn`.
         """
         plan = self.plan(None, True, "null")
+        self._key.learn_typed(raw["key"])
+        if not self._key.is_typed:
+            try:
+                self._keys(raw, plan)
+            except MisfitError:
+                self._key.plain_type = pa.binary()
         with self._decoding:
-            if self._fast_keys(raw) is None and self._slow_keys(raw, plan) is None:
-                self._key_type = pa.binary()
-            if self._fast_values(raw, plan) is not None:
-                return True
-            self.layout.learn(self._rows(raw, plan)[0])
+            if not (
+                is_sample or self.layout.awaits_evidence or self._fast_values(raw, plan) is None
+            ):
+                return list(self.layout.columns.values())
+            fitted = self.layout.learn(self._rows(raw, plan, {}), is_sample=is_sample)
             self.layout.settle()
-            return False
+            return fitted
 
-    def mixed(self) -> list[Mixed]:
-        """See `Source.mixed`."""
+    def caveats(self) -> list[Caveat]:
         with self._decoding:
-            return self.layout.mixed()
+            return [*self._types.caveats, *self.layout.caveats(), *self._key.caveats()]
+
+    def interpreted(self) -> list[str]:
+        return self.layout.interpreted() + ["_key"] * self._key.is_typed
+
+    def read_as_stored(self, names: Collection[str]) -> None:
+        self.layout.read_as_stored(names)
+        self._key.is_read_as_stored = "_key" in names
 
     def convert(self, raw: Any, plan: Plan) -> Any:
         """A batch of `plan.schema`.
@@ -114,13 +164,14 @@ class RecordColumns:
             "_offset": raw["offset"],
             "_headers": raw["headers"],
             "_deleted": raw["value"].is_null(),
+            **{name: pa.nulls(len(raw), pa.string()) for name in UNDECODED if name in names},
         }
         if "_timestamp" in names:
             arrays["_timestamp"] = self._times(raw, plan)
         if "_key" in names:
-            arrays["_key"] = self._keys(raw, plan)
-        hides_deletes = self._value_format == "debezium" or callable(self._value_format)
-        if plan.values or plan.is_strict or (hides_deletes and "_deleted" in names):
+            arrays |= self._keys(raw, plan)
+        hides_deletes = self.reading.format == "debezium"
+        if plan.values or plan.finds_new_fields or (hides_deletes and "_deleted" in names):
             found = self._fast_values(raw, plan)
             arrays |= self._slow_values(raw, plan) if found is None else found
         if not names:
@@ -136,63 +187,65 @@ class RecordColumns:
         times = pc.if_else(pc.or_(is_far, pc.equal(times, -1)), None, times)
         return times.cast(pa.timestamp("ms", "UTC")).cast(TIME)
 
-    def _keys(self, raw: Any, plan: Plan) -> Any:
-        if (keys := self._fast_keys(raw)) is None:
+    def _keys(self, raw: Any, plan: Plan) -> dict[str, Any]:
+        arrays = {"_key": self._key.fast_array(raw["key"])}
+        if arrays["_key"] is None:
             with self._decoding:
-                keys = self._slow_keys(raw, plan)
-        if keys is None:
-            raise MisfitError("the keys are not all text")
-        return keys
-
-    def _fast_keys(self, raw: Any) -> Any:
-        keys = raw["key"]
-        if self._key_type == pa.binary() or keys.null_count == len(keys):
-            return keys.cast(self._key_type)
-        if self._key_format not in ("auto", "text"):
-            return None
-        try:
-            texts = keys.cast(pa.string())
-        except pa.ArrowInvalid:
-            return None
-        return None if pc.any(pc.match_substring(keys, "\0")).as_py() else texts
-
-    def _slow_keys(self, raw: Any, plan: Plan) -> Any:
-        keys = self._decoded(raw, "key", self._decode_key, plan)
-        if any(isinstance(key, bytes) for key in keys):
-            return None
-        return pa.array([None if key is None else _key_text(key) for key in keys], pa.string())
+                if self._key.is_typed:
+                    return {"_key": self._key.typed_array(raw["key"])}
+                arrays["_key"] = text_keys(
+                    self._decoded(raw, "key", self._decode_key, plan, arrays)
+                )
+        return arrays
 
     def _fast_values(self, raw: Any, plan: Plan) -> dict[str, Any] | None:
-        values = raw["value"]
-        if self._value_format in ("json", "registry"):
-            columns = list(self.layout.columns.values()) if plan.is_strict else plan.values
-            return parse_objects(values, columns, allows_others=not plan.is_strict)
-        if self._value_format in ("text", "bytes") and plan.values:
-            kind = plan.values[0].field.type
-            try:
-                return {"value": values.cast(kind)} if kind in (pa.string(), pa.binary()) else None
-            except pa.ArrowInvalid:
-                return None
+        values, known = raw["value"], self.layout.columns
+        columns = [known[name] for name in plan.values]
+        if self.reading.format in READS_JSON:
+            # Arrow notices a new field in a struct only if it refuses new fields everywhere.
+            is_strict = plan.finds_new_fields or any(
+                one.fields for c in columns for one in c.type.walk()
+            )
+            return parse_objects(values, columns, list(known.values()) if is_strict else None)
+        if self.reading.format in ("text", "bytes") and columns:
+            with suppress(*MISFITS):
+                if self.reading.format == "bytes":
+                    return {"value": values.cast(pa.binary())}
+                return {"value": text_array(columns[0].type, values.cast(pa.string()))}
         return None
 
     def _slow_values(self, raw: Any, plan: Plan) -> dict[str, Any]:
+        arrays: dict[str, Any] = {}
         with self._decoding:
-            rows, deleted = self._rows(raw, plan)
-            self.layout.learn(rows)
-            if change := self.layout.change(plan.values, counts_new_fields=plan.is_strict):
-                raise MisfitError(change)
-            arrays = {one.field.name: self.layout.array(one, rows) for one in plan.values}
-        return arrays | {"_deleted": pc.or_(raw["value"].is_null(), pa.array(deleted, pa.bool_()))}
+            rows = self._rows(raw, plan, arrays)
+            if plan.finds_new_fields:
+                self.layout.check_fields(rows)
+            return arrays | {name: self.layout.array(name, rows) for name in plan.values}
 
-    def _rows(self, raw: Any, plan: Plan) -> tuple[list[Fields], list[bool]]:
-        values = self._decoded(raw, "value", self._decode_value, plan)
-        rows = [{} if one is DELETED else fields_of(one) for one in values]
-        return rows, [one is DELETED for one in values]
+    def _rows(self, raw: Any, plan: Plan, arrays: dict[str, Any]) -> list[Fields]:
+        """It adds the record's own columns that decoding shows to `arrays`."""
+        layout = self.layout
+        if self.reading.format in READS_JSON and not layout.has_defaults:
+            keys = (
+                None if plan.finds_new_fields else tuple(layout.columns[n].key for n in plan.values)
+            )
+            with suppress(*MISFITS, msgspec.DecodeError, RecursionError):
+                return list(map(object_decoder(keys), raw["value"].fill_null(b"{}").to_pylist()))
+        values = self._decoded(raw, "value", self.reading.decode, plan, arrays)
+        deleted = pa.array([one is DELETED for one in values], pa.bool_())
+        arrays["_deleted"] = pc.or_(raw["value"].is_null(), deleted)
+        return [{} if one is DELETED else layout.fields_of(one) for one in values]
 
     def _decoded(
-        self, raw: Any, part: str, decode: Callable[[bytes], Any], plan: Plan
+        self,
+        raw: Any,
+        part: str,
+        decode: Callable[[bytes], Any],
+        plan: Plan,
+        arrays: dict[str, Any],
     ) -> list[Any]:
         decoded: list[Any] = []
+        undecoded = {}
         for data in raw[part].to_pylist():
             try:
                 decoded.append(None if data is None else decode(data))
@@ -200,20 +253,17 @@ class RecordColumns:
                 if is_outage(error):
                     raise
                 self._report(raw, len(decoded), part, str(error) or type(error).__name__, plan)
+                undecoded[len(decoded)] = b64encode(data)
                 decoded.append(None)
+        if undecoded:
+            arrays[f"_{part}_base64"] = pa.array(map(undecoded.get, range(len(raw))), pa.string())
         return decoded
 
     def _report(self, raw: Any, at: int, part: str, problem: str, plan: Plan) -> None:
-        place = f"the {part} at offset {raw['offset'][at]} of {self._topic}-{raw['partition'][at]}"
+        place = f"at offset {raw['offset'][at]} of {self._topic}-{raw['partition'][at]}"
         if plan.on_error == "fail":
-            raise FlowlogError(f"{place} cannot be decoded: {problem}", code="INVALID_RECORD")
-        plan.bad_count += 1
-        plan.first_problem = plan.first_problem or f"{place}: {problem}"
-
-
-def _key_text(key: Any) -> str:
-    return as_json(key) if isinstance(key, dict | list | tuple | bool) else str(key)
-
-
-def _has_struct(kind: Any) -> bool:
-    return _has_struct(kind.value_type) if pa.types.is_list(kind) else pa.types.is_struct(kind)
+            raise FlowlogError(
+                f"the {part} {place} cannot be decoded: {problem}", code="INVALID_RECORD"
+            )
+        plan.bad_counts[part] += 1
+        plan.first_problems.setdefault(part, f"{place}: {problem}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -11,6 +11,8 @@ import pyarrow as pa
 
 from flowlog.client.offsets import OffsetRange
 from flowlog.errors import FlowlogError
+
+from .caveats import Caveat
 
 TIME: Final = pa.timestamp("us", "UTC")
 
@@ -48,19 +50,6 @@ class Watch:
     """By subject, so that a later one replaces an earlier one."""
 
 
-@dataclass(frozen=True, slots=True)
-class Mixed:
-    """A place whose values have several types.
-
-    path: the column, then a name for a struct's field and None for a list's items.
-    is_text: whether it holds the plain text of each value. If not, it holds JSON.
-    """
-
-    path: tuple[str | None, ...]
-    types: tuple[str, ...]
-    is_text: bool
-
-
 class ColumnsChangedError(FlowlogError):
     """A record does not fit the columns. `learn()` reads on and widens them; then scan again."""
 
@@ -80,8 +69,16 @@ class Source(ABC):
         """The values' columns, then those of the record. See `layout.is_json` for nested text."""
 
     @abstractmethod
-    def mixed(self) -> list[Mixed]:
-        """The places whose values have several types, among the records seen so far."""
+    def caveats(self) -> list[Caveat]:
+        """About the records seen so far."""
+
+    @abstractmethod
+    def interpreted(self) -> list[str]:
+        """The columns whose type may come from a declaration, or from the spelling of their text."""
+
+    @abstractmethod
+    def read_as_stored(self, names: Collection[str]) -> None:
+        """Give these columns, and no others, the types that their stored values have."""
 
     @abstractmethod
     def scan(

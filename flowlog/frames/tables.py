@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import pickle
 import tempfile
 from base64 import b64decode
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from itertools import islice
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -18,11 +20,16 @@ from flowlog.streams.activity.reading import read_apps
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.client import open_request
 
-from .formats import from_json
-from .layout import Fields, Layout, fields_of
-from .source import EVERYTHING, TIME, Batches, Mixed, Selection, Source, Watch
+from .caveats import Caveat
+from .formats import table_key_reading
+from .json_values import from_json
+from .keys import KeyLayout
+from .layout import Fields, Layout
+from .published import table_types
+from .source import EVERYTHING, TIME, Batches, Selection, Source, Watch
 
 PAGE_ROWS: Final = 10_000
+_SAMPLE_ROWS: Final = 2000
 _PAGE_BYTES_MAX: Final = 256 << 20
 _WAIT_S: Final = 5
 _OWN: Final = {"_timestamp": "timestamp", "_partition": "partition"}
@@ -56,11 +63,29 @@ def open_table(
         FlowlogError: CANNOT_CONNECT, or the worker's error.
     """
 
-    def ask(path: str) -> bytes:
+    def ask(path: str) -> Any:
         watch.check()
-        return _ask(cluster, address, path)
+        return from_json(_ask(cluster, address, path))
 
-    return TableSource(table, ask, stack, watch)
+    def pages() -> Iterator[list[Fields]]:
+        query = {"limit": str(PAGE_ROWS), "wait": f"{_WAIT_S}s"}
+        while True:
+            page = ask(f"/v1/tables/{quote(table, safe='')}?{urlencode(query)}")
+            watch.warnings |= {text: text for text in page.get("warnings", ())}
+            yield page["entries"]
+            if not page["next"]:
+                return
+            query["after"] = page["next"]
+
+    listed: Fields = next(
+        (one for one in ask("/v1/tables?types=true")["tables"] if one["name"] == table), {}
+    )
+    source = TableSource(table, listed, pages(), stack, watch)
+    if source.has_value_bytes:
+        watch.warnings[f"bytes {table}"] = (
+            f"values of {table} that are not text, or do not decode, are in value_bytes"
+        )
+    return source
 
 
 def _ask(cluster: Cluster, address: str, path: str) -> bytes:
@@ -84,51 +109,68 @@ class TableSource(Source):
     """A row for each key, or for each window of a key. Its columns fit all rows."""
 
     def __init__(
-        self, table: str, ask: Callable[[str], bytes], stack: ExitStack, watch: Watch
+        self,
+        table: str,
+        listed: Fields,
+        pages: Iterable[list[Fields]],
+        stack: ExitStack,
+        watch: Watch,
     ) -> None:
-        """`ask` gives the body of a worker's response to a path."""
+        """`listed` is the table's entry in a worker's list, and `pages` have the entries of a scan."""
         self.name = table
-        self._watch = watch
-        kinds = {one["name"]: one["kind"] for one in from_json(ask("/v1/tables"))["tables"]}
-        self._own = _OWN | (_OF_WINDOWS if kinds.get(table) == "window" else {})
-        self._layout = Layout(table, ["_key", *self._own])
-        self._key_type = pa.string()
+        self.has_value_bytes = False
+        self._watch, types = watch, table_types(listed)
+        self._own = _OWN | (_OF_WINDOWS if listed.get("kind") == "window" else {})
+        self._layout = Layout(table, ["_key", *self._own], types.value.type)
+        self._key = KeyLayout(table, table_key_reading(types.key), is_text=True, is_bytes=False)
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
         self._pages: list[tuple[int, int]] = []
-        for body, entries in self._read(ask):
-            self._layout.learn(map(_fields, entries))
+        for entries in pages:
             if any("key_base64" in one for one in entries):
-                self._key_type = pa.binary()
-            if any("value_base64" in one for one in entries):
-                watch.warnings[f"bytes {table}"] = (
-                    f"values of {table} that are not text, or do not decode, are in value_bytes"
-                )
-            self._pages.append((self._file.tell(), len(body)))
-            self._file.write(body)
+                self._key.plain_type = pa.binary()
+            self.has_value_bytes |= any("value_base64" in one for one in entries)
+            self._pages.append((self._file.tell(), self._file.write(pickle.dumps(entries))))
             watch.read_count += len(entries)
             watch.total_count += len(entries)
         self._file.flush()
-        self._layout.settle()
+        watch.warnings |= {text: text for text in types.warnings}
+        self._learn()
 
-    def _read(self, ask: Callable[[str], bytes]) -> Iterator[tuple[bytes, list[Fields]]]:
-        query = {"limit": str(PAGE_ROWS), "wait": f"{_WAIT_S}s"}
-        while True:
-            body = ask(f"/v1/tables/{quote(self.name, safe='')}?{urlencode(query)}")
-            page = from_json(body)
-            self._watch.warnings |= {text: text for text in page.get("warnings", ())}
-            yield body, page["entries"]
-            if not page["next"]:
-                return
-            query["after"] = page["next"]
+    def entries(self) -> Iterator[list[Fields]]:
+        """The pages as the worker gave them. A scan has a batch for each."""
+        for position, size_bytes in self._pages:
+            self._watch.check()
+            yield pickle.loads(os.pread(self._file.fileno(), size_bytes, position))  # our own file
+
+    def _learn(self) -> None:
+        """A later page may change a type that earlier ones only fitted: then it reads again."""
+        for entries in islice(self.entries(), 1):
+            self._layout.learn(self._rows(entries[:_SAMPLE_ROWS]))
+        self._layout.settle()
+        before = None
+        while before != (now := (self._key.field, self._layout.columns)):
+            before = now
+            for entries in self.entries():
+                self._key.learn_typed(_keys(entries))
+                self._layout.learn(self._rows(entries), is_sample=False)
+                self._layout.settle()
 
     @property
     def schema(self) -> Any:
         own = [(name, _TYPES.get(name, TIME)) for name in self._own]
         values = [one.field for one in self._layout.columns.values()]
-        return pa.schema([*values, ("_key", self._key_type), *own])
+        return pa.schema([*values, self._key.field, *own])
 
-    def mixed(self) -> list[Mixed]:
-        return self._layout.mixed()
+    def caveats(self) -> list[Caveat]:
+        return [*self._layout.caveats(), *self._key.caveats()]
+
+    def interpreted(self) -> list[str]:
+        return self._layout.interpreted() + ["_key"] * self._key.is_typed
+
+    def read_as_stored(self, names: Collection[str]) -> None:
+        self._layout.read_as_stored(names)
+        self._key.is_read_as_stored = "_key" in names
+        self._learn()
 
     def scan(
         self,
@@ -140,28 +182,33 @@ class TableSource(Source):
         assert selection == EVERYTHING, "a table has no offsets"
         whole = self.schema
         schema = whole if columns is None else pa.schema(map(whole.field, columns))
-        for position, size_bytes in self._pages:
-            self._watch.check()
-            entries = from_json(os.pread(self._file.fileno(), size_bytes, position))["entries"]
-            rows = list(map(_fields, entries))
+        for entries in self.entries():
+            rows = self._rows(entries)
             yield pa.record_batch(
                 [self._array(one, entries, rows) for one in schema], schema=schema
             )
 
     def _array(self, field: Any, entries: Sequence[Fields], rows: Sequence[Fields]) -> Any:
         if field.name == "_key":
-            keys = [one["key"] if "key" in one else b64decode(one["key_base64"]) for one in entries]
-            return pa.array(keys, field.type)
+            keys = _keys(entries)
+            return self._key.typed_array(keys) if self._key.is_typed else keys.cast(field.type)
         if field.name not in self._own:
-            return self._layout.array(self._layout.columns[field.name], rows)
+            return self._layout.array(field.name, rows)
         values = [one[self._own[field.name]] for one in entries]
         if field.type == TIME:
             return pa.array(values, pa.timestamp("ms", "UTC")).cast(TIME)
         return pa.array(values, field.type)
 
+    def _rows(self, entries: Sequence[Fields]) -> list[Fields]:
+        """A value that is not text, or that the worker cannot decode, is in a column of its own."""
+        return [
+            self._layout.fields_of(one["value"])
+            if "value" in one
+            else {"value_bytes": b64decode(one["value_base64"])}
+            for one in entries
+        ]
 
-def _fields(entry: Fields) -> Fields:
-    """A value that is not text, or that the worker cannot decode, is in a column of its own."""
-    if "value_base64" in entry:
-        return {"value_bytes": b64decode(entry["value_base64"])}
-    return fields_of(entry["value"])
+
+def _keys(entries: Sequence[Fields]) -> Any:
+    keys = [one["key"] if "key" in one else b64decode(one["key_base64"]) for one in entries]
+    return pa.array(keys, pa.large_binary())

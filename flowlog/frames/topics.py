@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, Final
 
@@ -19,10 +18,13 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.registry.display import Decoder
 from flowlog.registry.schemas import is_framed
 
-from .formats import Decode, Format, Formats
+from .caveats import Caveat
+from .formats import Formats
+from .layout import MisfitError
+from .published import PublishedTypes, SourceTypes
 from .raw import read_raw
-from .records import MisfitError, OnError, Plan, RecordColumns
-from .source import EVERYTHING, Batches, ColumnsChangedError, Mixed, Selection, Source, Watch
+from .records import Plan, RecordColumns, TopicOptions
+from .source import EVERYTHING, Batches, ColumnsChangedError, Selection, Source, Watch
 
 SAMPLE_RECORDS: Final = 1000
 """From the start of a topic, and as many from its end."""
@@ -31,22 +33,12 @@ _LEAST_PER_PARTITION: Final = 20
 _THREADS: Final = min(os.cpu_count() or 1, 8)
 
 
-@dataclass(frozen=True, slots=True)
-class TopicOptions:
-    """How to decode a topic.
-
-    on_error: with "null", what cannot be decoded is null, and the watch gets a warning.
-    samples_all: find the columns from all records, at the price of reading them twice.
-    """
-
-    key: Format | Decode = "auto"
-    value: Format | Decode = "auto"
-    on_error: OnError = "fail"
-    samples_all: bool = False
-
-
 def open_topics(
-    cluster: Cluster, topics: Mapping[str, TopicOptions], schemas: Decoder, watch: Watch
+    cluster: Cluster,
+    topics: Mapping[str, TopicOptions],
+    schemas: Decoder,
+    watch: Watch,
+    published: PublishedTypes | None = None,
 ) -> dict[str, TopicSource]:
     """The topics with what is committed now. `schemas` is from `registry.display.open_decoder`.
 
@@ -54,8 +46,11 @@ def open_topics(
         ClientError: TOPIC_NOT_FOUND, or the cluster does not respond.
     """
     ranges, formats = committed_ranges(cluster, topics, watch), Formats(schemas)
+    published = published or PublishedTypes(cluster)
     return {
-        topic: TopicSource(cluster, topic, ranges[topic], options, formats, watch)
+        topic: TopicSource(
+            cluster, topic, ranges[topic], options, published.of_topic(topic), formats, watch
+        )
         for topic, options in topics.items()
     }
 
@@ -87,6 +82,7 @@ class TopicSource(Source):
         topic: str,
         ranges: Mapping[int, OffsetRange],
         options: TopicOptions,
+        types: SourceTypes,
         formats: Formats,
         watch: Watch,
     ) -> None:
@@ -94,6 +90,10 @@ class TopicSource(Source):
         self.ranges = ranges
         self.options = options
         self._cluster, self._formats, self._watch = cluster, formats, watch
+        self._types, self._has_values = types, False
+        self.is_sampled = not options.samples_all
+        """Whether some records have had no say in the columns."""
+        watch.warnings |= {text: text for text in types.warnings}
 
     @property
     def schema(self) -> Any:
@@ -103,26 +103,38 @@ class TopicSource(Source):
     @cached_property
     def columns(self) -> RecordColumns:
         """The converter of its raw batches."""
-        sample, form = self._sample(), self.options.value
-        if form == "auto":
-            values = [one for raw in sample for one in raw["value"].drop_null().to_pylist()]
-            form = self._formats.detect(values)
-            if form == "bytes" and all(map(is_framed, values)):
-                self._watch.warnings[f"format {self.name}"] = (
-                    f"the values of {self.name} are read as bytes; if they have a schema, name its"
-                    " registry in FLOWLOG_REGISTRY"
-                )
-        columns = RecordColumns(self.name, self._formats, self.options.key, form)
-        self._learn(columns, self.raw if self.options.samples_all else lambda: sample)
+        sample = self._sample()
+        columns = RecordColumns(self.name, self._formats, self.options, self._types, sample)
+        values = [one for raw in sample for one in raw["value"].drop_null().to_pylist()]
+        self._has_values = bool(values)
+        is_unknown = (self.options.value, columns.reading.format) == ("auto", "bytes")
+        if is_unknown and values and all(map(is_framed, values)):
+            self._watch.warnings[f"format {self.name}"] = (
+                f"the values of {self.name} are read as bytes; if they have a schema, name its"
+                " registry in FLOWLOG_REGISTRY"
+            )
+        self._learn_first(columns, sample)
         return columns
+
+    def _learn_first(self, columns: RecordColumns, sample: list[Any]) -> None:
+        for raw in sample:
+            columns.learn(raw, is_sample=True)
+        self._learn(columns, sample.copy if self.is_sampled else self.raw)
 
     @property
     def is_blank(self) -> bool:
         """Whether no value has been seen to take columns from."""
-        return not self.columns.layout.columns
+        return not (self.columns.layout.columns and self._has_values)
 
-    def mixed(self) -> list[Mixed]:
-        return self.columns.mixed()
+    def caveats(self) -> list[Caveat]:
+        return self.columns.caveats()
+
+    def interpreted(self) -> list[str]:
+        return self.columns.interpreted()
+
+    def read_as_stored(self, names: Collection[str]) -> None:
+        self.columns.read_as_stored(names)
+        self._learn_first(self.columns, self._sample())
 
     def move_to(self, ranges: Mapping[int, OffsetRange]) -> None:
         """Stand for other records from now on. The columns stay, if there are any."""
@@ -130,13 +142,18 @@ class TopicSource(Source):
             del self.columns
         self.ranges = ranges
 
+    def learn_from(self, read: Callable[[], Iterable[Any]]) -> None:
+        """Widen the columns to hold the raw batches that each call of `read` gives."""
+        self._learn(self.columns, read)
+
     def learn_all(self) -> None:
         """Widen the columns to hold every record, not only the sample."""
-        self._learn(self.columns, self.raw)
+        self.learn_from(self.raw)
+        self.is_sampled = False
 
     def _sample(self) -> list[Any]:
         """Compaction and aborted transactions leave holes, so the window grows until it has values."""
-        count = max(SAMPLE_RECORDS // len(self.ranges), _LEAST_PER_PARTITION)
+        count = max(SAMPLE_RECORDS // max(1, len(self.ranges)), _LEAST_PER_PARTITION)
         while True:
             heads, tails = {}, {}
             for number, one in self.ranges.items():
@@ -157,12 +174,14 @@ class TopicSource(Source):
                     return
 
     def _learn(self, columns: RecordColumns, read: Callable[[], Iterable[Any]]) -> None:
-        """A new type for fractions may not hold the numbers that fitted the old: then it reads again."""
+        """A new type may not hold the values that fitted the old one: then it reads again."""
         while True:
-            fitted = {field for raw in read() if columns.learn(raw) for field in columns.schema}
-            kinds = {field.name: field.type for field in columns.schema}
-            changed = [str(kinds[one.name]) for one in fitted if kinds[one.name] != one.type]
-            if not any("double" in kind or "decimal" in kind for kind in changed):
+            fitted = {(one.field.name, one.type) for raw in read() for one in columns.learn(raw)}
+            now = {name: one.type for name, one in columns.layout.columns.items()}
+            if all(
+                old == now[name] or old.kind == "null" or now[name].kind in ("text", "json")
+                for name, old in fitted
+            ):
                 break
         if renamed := columns.layout.renamed():
             names = ", ".join(f'{key!r} is the column "{name}"' for key, name in renamed.items())
@@ -205,21 +224,21 @@ class TopicSource(Source):
         plan = self.columns.plan(columns, finds_new_fields, self.options.on_error)
         try:
             with closing(self.raw(selection)) as batches:
-                yield from _in_threads(partial(self.columns.convert, plan=plan), batches)
+                yield from in_threads(partial(self.columns.convert, plan=plan), batches)
         except MisfitError as misfit:
             raise ColumnsChangedError(
                 f"the columns of {self.name} were taken from a sample, but {misfit}",
-                lambda: self._learn(self.columns, partial(self.raw, selection)),
+                lambda: self.learn_from(partial(self.raw, selection)),
             ) from None
         finally:
             self.warn_of_bad_records(plan)
 
     def warn_of_bad_records(self, plan: Plan) -> None:
         """Tell the watch what a scan could not decode."""
-        if plan.bad_count:
-            self._watch.warnings[f"bad {plan.first_problem}"] = (
-                f"{plan.bad_count:,} could not be decoded and became null; the first is"
-                f" {plan.first_problem}"
+        for part, problem in plan.first_problems.items():
+            self._watch.warnings[f"bad {part} {problem}"] = (
+                f"{plan.bad_counts[part]:,} could not be decoded and became null; the first is"
+                f" the {part} {problem}"
             )
 
 
@@ -234,7 +253,7 @@ def within(raw: Any, selection: Selection) -> Any:
     return raw
 
 
-def _in_threads(convert: Callable[[Any], Any], batches: Iterable[Any]) -> Batches:
+def in_threads(convert: Callable[[Any], Any], batches: Iterable[Any]) -> Batches:
     """In order, and only a few batches ahead."""
     pending = deque[Future[Any]]()
     pool = ThreadPoolExecutor(_THREADS, "flowlog-frames")

@@ -148,6 +148,7 @@ class _AnnotationReader:
             fields=tuple(self._field(cls, hint, one) for one in fields),
             form="root" if is_root else "array" if is_array else "object",
             tag=(config.tag_field, config.tag) if config and config.tag_field else None,
+            omits_defaults=bool(config and config.omit_defaults),
         )
 
     def _spelling(self, kind: Kind) -> str:

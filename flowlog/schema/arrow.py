@@ -10,7 +10,8 @@ import pyarrow as pa
 
 from .model import ANY_JSON, DECIMAL_PRECISION, DECIMAL_SCALE, NULL, DataField, DataType, Kind
 
-ArrowUse = Literal["file", "iceberg", "frame"]
+ArrowUse = Literal["file", "iceberg", "frame", "query"]
+"""A "query" is SQL or an export."""
 
 _TYPES: Final[dict[Kind, Any]] = {
     "bool": pa.bool_(),
@@ -27,6 +28,7 @@ _TYPES: Final[dict[Kind, Any]] = {
 }
 _EXCEPTIONS: Final[dict[ArrowUse, dict[Kind, Any]]] = {
     "file": {},
+    "query": {},
     "iceberg": {"duration": pa.int64()},  # in microseconds
     "frame": {
         **dict.fromkeys(("text", "uuid", "json"), pa.large_string()),
@@ -77,7 +79,7 @@ def _has_own_type(collection: DataType, use: ArrowUse) -> bool:
         is_bare &= collection.items[0].kind == "json"
         is_list = collection.kind == "list" and collection.cls in (list, None) and not is_bare
         return is_list or bool(collection.name)
-    return all(one.kind != "json" for one in collection.items)
+    return use == "query" or all(one.kind != "json" for one in collection.items)
 
 
 def _decimal_type(described: DataType, use: ArrowUse) -> Any:

@@ -18,7 +18,16 @@ import msgspec
 from flowlog.errors import ConfigError
 
 from .annotations import is_message
-from .model import DECIMAL_PRECISION, NULL, SCALAR_CLASSES, DataField, DataType, Kind, union_of
+from .model import (
+    DECIMAL_PRECISION,
+    NULL,
+    SCALAR_CLASSES,
+    DataField,
+    DataType,
+    Expansion,
+    Kind,
+    union_of,
+)
 
 Scale = int | Mapping[str, int]
 """The digits after the point: of all decimals, or by the name of their field."""
@@ -68,11 +77,14 @@ def avro_schema(described: DataType, title: str, scale: Scale | None = None) -> 
     return _SchemaWriter(scale).schema(described, title)
 
 
-def type_of_avro(schema: Any, named: Mapping[str, Any], *enclosing: str) -> DataType:
+def type_of_avro(
+    schema: Any, named: Mapping[str, Any], within: Expansion | None = None
+) -> DataType:
     """The type of a schema as fastavro has parsed it. `named` has the definitions by full name."""
+    within = within or Expansion()
     if isinstance(schema, list):
-        return union_of(type_of_avro(one, named, *enclosing) for one in schema)
-    if schema in enclosing:
+        return union_of(type_of_avro(one, named, within) for one in schema)
+    if schema in within.enclosing:
         return DataType("reference", name=schema)
     own = named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
     if logical := LOGICAL_TYPES.get(own.get("logicalType")):
@@ -82,16 +94,15 @@ def type_of_avro(schema: Any, named: Mapping[str, Any], *enclosing: str) -> Data
         case "enum":
             return DataType("text", name=own["name"], symbols=tuple(own["symbols"]))
         case "array":
-            return DataType("list", items=(type_of_avro(own["items"], named, *enclosing),))
+            return DataType("list", items=(type_of_avro(own["items"], named, within),))
         case "map":
-            values = type_of_avro(own["values"], named, *enclosing)
+            values = type_of_avro(own["values"], named, within)
             return DataType("map", items=(DataType("text"), values))
         case "record" | "error":
-            fields = tuple(
-                _field_of(one, type_of_avro(one["type"], named, own["name"], *enclosing))
-                for one in own["fields"]
+            fields = (_field_of(f, type_of_avro(f["type"], named, within)) for f in own["fields"])
+            return within.expand(
+                own["name"], lambda: DataType("record", name=own["name"], fields=tuple(fields))
             )
-            return DataType("record", name=own["name"], fields=fields)
     return PRIMITIVE_TYPES[own["type"]]
 
 

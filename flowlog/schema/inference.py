@@ -8,21 +8,26 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from datetime import datetime
+from dataclasses import replace
+from datetime import datetime, time
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from . import spellings
 from .model import DECIMAL_PRECISION, SCALAR_CLASSES, DataField, DataType
 from .spellings import ANY, DATE_ORDERS, MISSING
 from .text_reading import Conventions
+from .value_reading import EXACT_IN_DOUBLE, is_printed_double
+
+FieldPath = tuple[str | None, ...]
+"""The fields that lead to some values. None stands for the items of a list or a map."""
 
 FIELDS_MAX: Final = 200
 """A nested object with more different fields is a map in disguise, and stays JSON."""
 DEPTH_MAX: Final = 16
-EXACT_IN_DOUBLE: Final = 2**53
 _VALUE_CHARACTERS_MAX: Final = 100
 _PLACEHOLDERS_MAX: Final = 3
 """So few different words among numbers stand for missing values, however often they occur."""
@@ -64,8 +69,8 @@ _LOOKS: Final = {
     **dict.fromkeys(
         (*_NUMBERS, "nan", "number", "identifier", "pair", "amount", "quoted"), "number"
     ),
-    **dict.fromkeys(("date", "naive", "aware", "other date"), "date"),
-    **dict.fromkeys(("time", "minutes"), "time"),
+    **dict.fromkeys(("date", "naive", "aware", "other date", "short year", "fine date"), "date"),
+    **dict.fromkeys(("time", "minutes", "fine time"), "time"),
     "bool": "bool",
 }
 _OBSTACLES: Final = {
@@ -75,22 +80,37 @@ _OBSTACLES: Final = {
     "quoted": "is a number in quotes",
     "other date": "is no date of a known form",
     "minutes": "may be a time of day, a duration or a score",
+    "short year": "is a date without its century",
+    "fine date": "has nanoseconds",
+    "fine time": "has nanoseconds or a time zone",
     "huge": "has too many digits",
 }
+_OPTIONS: Final = {
+    "pair": ("decimal", ","),
+    **dict.fromkeys(("other date", "short year"), ("dates", "FORMAT")),
+}
 _WITHOUT_TEXT: Final = {"object", "list", "bytes", "other"}
+_CLASS_NAMES: Final[dict[type, str]] = {
+    **dict.fromkeys((int, float, Decimal), "number"),
+    str: "text",
+    bool: "boolean",
+    dict: "object",
+    tuple: "list",
+    datetime: "timestamp",
+}
+_ISO_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d([T ][\d:.]+(Z|[-+]\d\d:\d\d)?)?")
 
 
 class Doubt(NamedTuple):
     """Why values that look like numbers, times or truth values are text.
 
-    path: the fields that lead to the values; None stands for the items of a list.
     value, place: the first value that is in the way, and where it is.
     reason: continues a sentence about the value.
-    looks_like: "number", "date", "datetime", "time" or "bool".
+    looks_like: "number", "date", "datetime", "time" or "bool"; or a declared kind.
     option: an option of `Conventions` that would settle the doubt, with its values; or empty.
     """
 
-    path: tuple[str | None, ...]
+    path: FieldPath
     value: Any
     place: Any
     reason: str
@@ -102,9 +122,20 @@ class TypeFinder:
     """What the values in one place have been so far."""
 
     def __init__(
-        self, conventions: Conventions | None = None, *, has_commas: bool = False, depth: int = 0
+        self,
+        conventions: Conventions | None = None,
+        *,
+        has_commas: bool = False,
+        depth: int = 0,
+        only_iso: bool = False,
     ) -> None:
-        """`has_commas`: commas separate the cells, so `1,2` is no proof of a decimal comma."""
+        """
+        Args:
+            has_commas: commas separate the cells, so `1,2` is no proof of a decimal comma.
+            only_iso: a string stays text unless it is a date in ISO 8601, and a UUID is text.
+        """
+        self._only_iso = only_iso
+        self._classes: set[type] = set()
         self._conventions = conventions or Conventions()
         self._has_commas = has_commas
         self._depth = depth
@@ -136,12 +167,15 @@ class TypeFinder:
         """Take a decoded value. A JSON number that a float would round must be a `Decimal`."""
         if value is None:
             return
-        if isinstance(value, str):
-            if self.is_text_for_good:
-                return
-            categories = self._categories(value, is_cell=False)
-        else:
+        self._classes.add(type(value))
+        if not isinstance(value, str):
             categories = [self._value_category(value, place)]
+        elif self.is_text_for_good and self._words:
+            return
+        elif self.is_text_for_good or (self._only_iso and not _ISO_DATE.fullmatch(value)):
+            categories = ["text"]
+        else:
+            categories = self._categories(value, is_cell=False)
         for category in categories:
             self._examples.setdefault(category, (value, place))
         self._counts[categories[-1]] += 1
@@ -151,6 +185,10 @@ class TypeFinder:
             return self._number_category(value)
         if isinstance(value, datetime):
             return "aware" if value.tzinfo else "naive"
+        if isinstance(value, time) and value.tzinfo:
+            return "fine time"
+        if isinstance(value, UUID) and self._only_iso:
+            return "text"
         if not isinstance(value, dict | list | tuple) or self._depth >= DEPTH_MAX:
             kinds = (kind for kind, cls in SCALAR_CLASSES.items() if isinstance(value, cls))
             return next(kinds, "other")
@@ -161,14 +199,14 @@ class TypeFinder:
             return "list"
         for name, one in value.items():
             if name not in self.fields:
-                if not isinstance(name, str) or (self._depth and len(self.fields) == FIELDS_MAX):
+                if not isinstance(name, str) or (self._depth and len(self.fields) >= FIELDS_MAX):
                     return "other"
                 self.fields[name] = self._inner()
             self.fields[name].add(one, place)
         return "object"
 
     def _inner(self) -> TypeFinder:
-        return TypeFinder(self._conventions, depth=self._depth + 1)
+        return TypeFinder(self._conventions, depth=self._depth + 1, only_iso=self._only_iso)
 
     def _number_category(self, value: int | float | Decimal) -> str:
         _, digits, exponent = Decimal(str(value) if type(value) is float else value).as_tuple()
@@ -177,7 +215,7 @@ class TypeFinder:
         self._whole_digits = max(self._whole_digits, len(digits) + exponent)
         self._scale = max(self._scale, -exponent)
         if not isinstance(value, int):
-            return "float" if isinstance(value, float) else "decimal"
+            return "float" if isinstance(value, float) or is_printed_double(value) else "decimal"
         if abs(value) <= EXACT_IN_DOUBLE:
             return "int"
         return "long" if -(2**63) <= value < 2**63 else "huge"
@@ -207,6 +245,8 @@ class TypeFinder:
             is_short = spellings.has_short_year(text)
             if form and is_short:
                 return ["other date"]
+            if not is_cell and (is_short or spellings.has_nanoseconds(text)):
+                return ["short year" if is_short else "fine date"]
             category = self._moment_category(next(iter(dates.values())), spellings.has_clock(text))
             if ANY in dates or self._conventions.dates in DATE_ORDERS:
                 return [category]
@@ -226,7 +266,23 @@ class TypeFinder:
 
         It is "null" without a value, "text" for scalars of several kinds, and "json" for other mixtures.
         """
-        return self._data_type().optional()
+        found, spelling = self._data_type(), ""
+        if found.kind == "text" and self._classes - {str}:
+            spelling = "mixed"
+        elif found.kind in ("date", "datetime") and len(self.date_orders) == 1:
+            [spelling] = self.date_orders
+        return replace(found, is_optional=True, is_inferred=True, spelling=spelling)
+
+    @property
+    def class_names(self) -> list[str]:
+        """What the decoded values were, in a user's words."""
+        return sorted({_CLASS_NAMES.get(one, one.__name__) for one in self._classes})
+
+    @property
+    def awaits_evidence(self) -> bool:
+        """Whether the values are text, but further ones may show them to be dates or times."""
+        are_dates = self._counts.keys() <= {"date", "naive", "aware"} and len(self.date_orders) > 1
+        return (are_dates and self._has_unclear_dates) or self._counts.keys() == {"minutes"}
 
     def _data_type(self) -> DataType:
         categories = self._counts.keys()
@@ -239,7 +295,7 @@ class TypeFinder:
             return DataType("decimal", precision=DECIMAL_PRECISION, scale=self._scale)
         if categories == {"list"} and self.item:
             return DataType("list", items=(self.item.data_type(),))
-        if categories == {"object"} and self.fields:
+        if categories == {"object"} and self.fields and _fit_a_struct(self.fields):
             fields = (
                 DataField(n, f.data_type(), is_required=False) for n, f in self.fields.items()
             )
@@ -252,24 +308,29 @@ class TypeFinder:
 
     def doubts(self, *path: str | None) -> Iterator[Doubt]:
         """The doubts about this place, whose path is given, and about the places within it."""
-        kind = self._data_type().kind
-        if kind in ("text", "json"):
-            yield from self._own_doubt(path)
+        return filter(None, (one.own_doubt(inner) for inner, one in self.leaves(*path)))
+
+    def leaves(self, *path: str | None) -> Iterator[tuple[FieldPath, TypeFinder]]:
+        """The places without parts within this one, whose path is given."""
+        if self._data_type().kind not in ("list", "record") or self.own_doubt(path):
+            yield path, self
         elif self.item:
-            yield from self.item.doubts(*path, None)
+            yield from self.item.leaves(*path, None)
         else:
             for name, one in self.fields.items():
-                yield from one.doubts(*path, name)
+                yield from one.leaves(*path, name)
 
-    def _own_doubt(self, path: tuple[str | None, ...]) -> Iterator[Doubt]:
+    def own_doubt(self, path: FieldPath) -> Doubt | None:
+        if self._data_type().kind not in ("text", "json"):
+            return None
         looks: Counter[str] = Counter()
         for category in filter(_LOOKS.__contains__, self._counts):
             looks[_LOOKS[category]] += self._counts[category]
         is_mostly_words = self._counts["text"] > looks.total()
         if not looks or (is_mostly_words and len(self._words) > _PLACEHOLDERS_MAX):
-            return
+            return None
         usual = looks.most_common(1)[0][0]
-        has_clock = usual == "date" and self._counts.keys() & {"naive", "aware"}
+        has_clock = usual == "date" and self._counts.keys() & {"naive", "aware", "fine date"}
         looks_like = "datetime" if has_clock else usual
         others = [one for one in self._counts if _LOOKS.get(one) != usual]
         others = [one for one in others if (one, usual) != ("not finite", "number")]
@@ -279,19 +340,25 @@ class TypeFinder:
             category, reason = others[0], f"is no {looks_like}"
         elif obstacles:
             category, reason = obstacles[0], _OBSTACLES[obstacles[0]]
-            option = {"pair": ("decimal", ","), "other date": ("dates", "FORMAT")}.get(category, ())
+            option = _OPTIONS.get(category, ())
         elif self._has_unclear_dates:
             category, reason = "unclear", "is a date whose order the other values do not settle"
             option = ("dates", *sorted(self.date_orders or DATE_ORDERS))
         else:
             category, reason = list(self._counts)[-1], "fits no number type with the other values"
-        yield Doubt(path, *self._examples[category], reason, looks_like, option)
+        return Doubt(path, *self._examples[category], reason, looks_like, option)
+
+
+def _fit_a_struct(names: Collection[str]) -> bool:
+    """SQL ignores case, also in a struct."""
+    return len({name.lower() for name in names if name and name.isprintable()}) == len(names)
 
 
 def _other_category(text: str, is_cell: bool) -> str:
     if ":" in text:
         with suppress(ValueError):
-            spellings.time_of(text)
+            if (spellings.time_of(text).tzinfo or spellings.has_nanoseconds(text)) and not is_cell:
+                return "fine time"
             return "minutes" if len(text) <= len("12:00") else "time"
     if is_cell and text.lower() in ("true", "false"):
         return "bool"

@@ -9,8 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from .class_fields import pydantic_fields, writes_aliases
-from .model import ANY_JSON, NULL, DataField, DataType, Kind, union_of
-from .stand_ins import annotation_of
+from .model import ANY_JSON, NULL, DataField, DataType, Expansion, Kind, union_of
 
 _DRAFT_7: Final = "http://json-schema.org/draft-07/schema#"
 _DRAFT_2020: Final = "https://json-schema.org/draft/2020-12/schema"
@@ -32,7 +31,7 @@ def json_schema(described: DataType) -> dict[str, Any]:
 
     Objects are closed: a registry lets only those get a new field.
     """
-    annotation = described.annotation or annotation_of(described)
+    annotation = described.annotation
     models = [one.cls for one in described.walk() if pydantic_fields(one.cls) is not None]
     if models:
         from pydantic import TypeAdapter
@@ -40,9 +39,7 @@ def json_schema(described: DataType) -> dict[str, Any]:
         by_alias = writes_aliases(models)
         schema = TypeAdapter(annotation).json_schema(mode="serialization", by_alias=by_alias)
     else:
-        schema = msgspec.json.schema(
-            annotation, schema_hook=None if described.annotation else lambda _: {"type": "string"}
-        )
+        schema = msgspec.json.schema(annotation)
     definitions = schema.get("$defs", {})
     if root := schema.pop("$ref", None):
         schema |= definitions[name := root.rpartition("/")[2]]
@@ -56,20 +53,26 @@ def json_schema(described: DataType) -> dict[str, Any]:
     return {"$schema": _DRAFT_2020 if '"prefixItems"' in json.dumps(schema) else _DRAFT_7, **schema}
 
 
-def type_of_json_schema(schema: Any, resolver: Any, *enclosing: Any) -> DataType:
+def type_of_json_schema(schema: Any, resolver: Any, within: Expansion | None = None) -> DataType:
     """The type of a valid schema. `resolver` is of the library `referencing`."""
     if not isinstance(schema, dict):
         return ANY_JSON
-    if any(schema is one for one in enclosing):
+    within = within or Expansion()
+    if id(schema) in within.enclosing:
         is_named = "properties" in schema and "title" in schema
         return DataType("reference", name=schema["title"]) if is_named else ANY_JSON
-    enclosing = schema, *enclosing
+    if schema.get("type") in ("string", *_KINDS) and "$ref" not in schema:
+        return _of_schema(schema, resolver, within)
+    return within.expand(id(schema), lambda: _of_schema(schema, resolver, within))
+
+
+def _of_schema(schema: dict[str, Any], resolver: Any, within: Expansion) -> DataType:
     if "$ref" in schema:
         found = resolver.lookup(schema["$ref"])
-        return type_of_json_schema(found.contents, found.resolver, *enclosing)
+        return type_of_json_schema(found.contents, found.resolver, within)
 
     def inner(part: Any) -> DataType:
-        return type_of_json_schema(part, resolver, *enclosing)
+        return type_of_json_schema(part, resolver, within)
 
     names = schema.get("type", "object" if "properties" in schema else [])
     members = schema.get("anyOf") or schema.get("oneOf") or []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -31,6 +31,7 @@ SCALAR_CLASSES: Final[dict[Kind, type]] = {
 }
 """Subclasses come before their bases."""
 
+EXPANDED_MAX: Final = 1000
 DECIMAL_PRECISION: Final = 38
 DECIMAL_SCALE: Final = 18
 """The digits of a decimal column, in all and after the point, if its type declares none."""
@@ -46,11 +47,14 @@ class DataType:
     has_zone: whether a datetime or a time is aware or naive. A plain `datetime` may be either.
     spelling: how pydantic writes bytes or a duration in JSON: "utf8", "base64" (for URLs), "hex" or
         "iso8601" (with years). Without it, bytes are standard base 64, and a duration has no years.
+        Inferred dates have the order of day and month here, and text of several kinds has "mixed".
     symbols: the values of an enum or a `Literal`.
     name: of a record, an enum or the entries of a Protobuf map; or the target of a reference.
     items: the item of a list or a set; the key and the value of a map; the parts of a tuple or a union.
     form: whether a record is stored as an object, as an array, or as its only field ("root").
     tag: the name and the value of a stored field that identifies a record's class.
+    omits_defaults: a record is stored without the fields that have their default.
+    is_inferred: the type was found from values, and not declared.
     annotation, cls: the Python annotation that was described, and the class of its values. They are
         neither compared nor stored.
     """
@@ -69,6 +73,8 @@ class DataType:
     fields: tuple[DataField, ...] = ()
     form: Literal["object", "array", "root"] = "object"
     tag: tuple[str, str | int] | None = None
+    omits_defaults: bool = False
+    is_inferred: bool = False
     annotation: Any = field(default=None, compare=False, repr=False)
     cls: Any = field(default=None, compare=False, repr=False)
 
@@ -136,6 +142,29 @@ class DescribedSource(Protocol):
     def data_type(self) -> DataType:
         """The type of its values. This does I/O, and raises as the source's `read`."""
         ...
+
+
+class Expansion:
+    """The records that enclose a place in a schema that is being described.
+
+    A description is a tree, so records that refer to each other would expand exponentially. After
+    `EXPANDED_MAX` records, those that were described before are "json".
+    """
+
+    def __init__(self) -> None:
+        self.enclosing: list[Hashable] = []
+        self._seen: set[Hashable] = set()
+        self._count = 0
+
+    def expand(self, record: Hashable, describe: Callable[[], DataType]) -> DataType:
+        self._count += 1
+        if self._count > EXPANDED_MAX and record in self._seen:
+            return ANY_JSON
+        self._seen.add(record)
+        self.enclosing.append(record)
+        described = describe()
+        self.enclosing.pop()
+        return described
 
 
 ANY_JSON: Final = DataType("json", is_optional=True)

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC
+from functools import lru_cache
 from typing import Any, Final
 
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
-from .model import DataField, DataType
+from .model import ANY_JSON, DataField, DataType, Expansion
+
+_ToPlain = Callable[[DataType, Any], Any]
 
 _SCALARS: Final = {
     FieldDescriptor.CPPTYPE_BOOL: DataType("bool"),
@@ -22,22 +27,61 @@ _SCALARS: Final = {
 }
 
 
-def type_of_message(descriptor: Any, *enclosing: Any) -> DataType:
+def type_of_message(descriptor: Any, within: Expansion | None = None) -> DataType:
     """The type of the messages that a descriptor describes."""
     if descriptor.full_name == "google.protobuf.Timestamp":
         return DataType("datetime", has_zone=True)
-    if descriptor in enclosing:
+    within = within or Expansion()
+    if descriptor in within.enclosing:
         return DataType("reference", name=descriptor.full_name)
-    fields = tuple(
-        DataField(one.name, _field_type(one, descriptor, *enclosing), is_required=False)
+    fields = (
+        DataField(one.name, _field_type(one, within), is_required=False)
         for one in descriptor.fields
     )
-    return DataType("record", name=descriptor.full_name, fields=fields)
+
+    def record() -> DataType:
+        return DataType("record", name=descriptor.full_name, fields=tuple(fields))
+
+    return record() if descriptor.GetOptions().map_entry else within.expand(descriptor, record)
 
 
-def _field_type(field: Any, *enclosing: Any) -> DataType:
+@lru_cache(256)
+def queried_type(descriptor: Any) -> DataType:
+    """For SQL and exports: a wrapper is its value, and Google's other messages are their JSON."""
+    return _unwrapped(type_of_message(descriptor))
+
+
+def _unwrapped(described: DataType) -> DataType:
+    if described.kind == "record" and described.name.startswith("google.protobuf."):
+        is_wrapper = [one.name for one in described.fields] == ["value"]
+        return described.fields[0].type.optional() if is_wrapper else ANY_JSON
+    fields = tuple(replace(one, type=_unwrapped(one.type)) for one in described.fields)
+    return replace(described, fields=fields, items=tuple(map(_unwrapped, described.items)))
+
+
+def queried_value(message: Any) -> Any:
+    """The message as a value of its `queried_type`. A time with nanoseconds is text."""
+    described = queried_type(message.DESCRIPTOR)
+    if described.kind == "record":
+        return _fields_to_plain(described, message, lambda _, inner: queried_value(inner))
+    if described.kind == "datetime":
+        return message.ToJsonString() if message.nanos % 1000 else message.ToDatetime(UTC)
+    return message_to_json(message) if described.kind == "json" else message.value
+
+
+def message_to_json(message: Any) -> Any:
+    """Protobuf's JSON form, with the names of the .proto file, and with fields that are 0 or empty."""
+    return json_format.MessageToDict(
+        message,
+        preserving_proto_field_name=True,
+        always_print_fields_with_no_presence=True,
+        descriptor_pool=message.DESCRIPTOR.file.pool,
+    )
+
+
+def _field_type(field: Any, within: Expansion) -> DataType:
     if field.message_type is not None:
-        own = type_of_message(field.message_type, *enclosing)
+        own = type_of_message(field.message_type, within)
         if field.message_type.GetOptions().map_entry:
             parts = tuple(one.type.optional(False) for one in own.fields)
             return DataType("map", name=own.name, items=parts)
@@ -59,24 +103,30 @@ def message_to_plain(described: DataType, message: Any) -> Any:
         return message.ToDatetime(UTC)
     if not described.fields:
         return json_format.MessageToDict(message)
+    return _fields_to_plain(described, message, message_to_plain)
+
+
+def _fields_to_plain(described: DataType, message: Any, nested: _ToPlain) -> dict[str, Any]:
     return {
         own.name: None
         if own.type.is_optional and not message.HasField(own.name)
-        else _to_plain(own.type, field, getattr(message, own.name))
+        else _to_plain(own.type, field, getattr(message, own.name), nested)
         for own, field in zip(described.fields, message.DESCRIPTOR.fields, strict=True)
     }
 
 
-def _to_plain(described: DataType, field: Any, value: Any) -> Any:
+def _to_plain(described: DataType, field: Any, value: Any, nested: _ToPlain) -> Any:
     if described.kind == "list":
-        return [_to_plain(described.items[0], field, one) for one in value]
+        return [_to_plain(described.items[0], field, one, nested) for one in value]
     if described.kind == "map":
         item = field.message_type.fields_by_name["value"]
-        return {key: _to_plain(described.items[1], item, value[key]) for key in sorted(value)}
+        return {
+            key: _to_plain(described.items[1], item, value[key], nested) for key in sorted(value)
+        }
     if described.symbols:
         known = field.enum_type.values_by_number.get(value)
         return str(value) if known is None else known.name
-    return value if field.message_type is None else message_to_plain(described, value)
+    return value if field.message_type is None else nested(described, value)
 
 
 def message_from_plain(described: DataType, cls: Any, plain: Any) -> Any:

@@ -78,6 +78,7 @@ _DATES: Final = [
 ]
 _FIRST_SHORT_YEAR: Final = 1969
 """As in POSIX and `strptime`: 69 is 1969, and 68 is 2068."""
+_NANOSECONDS: Final = re.compile(r"[.,]\d{6}0*[1-9]")
 _NOT_FINITE: Final = re.compile(r"([-+]?)(nan|inf|infinity)", re.IGNORECASE | re.ASCII)
 _DURATION: Final = re.compile(
     r"(?:(-?\d{1,8}) days?,? ?)?(?:([-+]?)(\d{1,9}):([0-5]\d):([0-5]\d)(?:\.(\d{1,6})0*)?)?",
@@ -161,6 +162,11 @@ def date_readings(cell: str) -> dict[str, datetime]:
 def has_short_year(cell: str) -> bool:
     """Whether it is a date without its century."""
     return (found := _date_match(cell)) is not None and len(found["year"]) == 2
+
+
+def has_nanoseconds(cell: str) -> bool:
+    """Whether a time has digits beyond microseconds, which its readings lack."""
+    return _NANOSECONDS.search(cell) is not None
 
 
 def has_clock(cell: str) -> bool:

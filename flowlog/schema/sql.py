@@ -9,11 +9,13 @@ from typing import Final
 
 from .model import ANY_JSON, DataType, Kind
 
+SQLITE_DIGITS: Final = 15
+"""SQLite's numbers keep so many digits. A decimal that may have more is text."""
 _COLUMN_TYPES: Final[dict[Kind, tuple[str, str]]] = {
     "bool": ("BOOLEAN", "BOOLEAN"),
     "int": ("BIGINT", "INTEGER"),
     "float": ("DOUBLE PRECISION", "REAL"),
-    "decimal": ("NUMERIC", "TEXT"),  # SQLite's numbers have only 15 digits.
+    "decimal": ("NUMERIC", "TEXT"),
     "text": ("TEXT", "TEXT"),
     "bytes": ("BYTEA", "BLOB"),
     "uuid": ("UUID", "TEXT"),
@@ -75,6 +77,9 @@ def postgres_type(described: DataType) -> str:
 
 def sqlite_type(described: DataType) -> str:
     """The type of a new column."""
+    precision = described.precision or 0
+    if 0 < precision <= SQLITE_DIGITS and 0 <= (described.scale or 0) <= precision:
+        return "NUMERIC"
     return _COLUMN_TYPES[described.column_kind][1]
 
 

@@ -15,9 +15,12 @@ import duckdb
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED
 from flowlog.errors import FlowlogError
+from flowlog.frames.published import PublishedTypes
+from flowlog.frames.records import TopicOptions
 from flowlog.frames.source import Source, Watch
-from flowlog.frames.topics import TopicOptions, TopicSource, open_topics
+from flowlog.frames.topics import TopicSource, open_topics
 from flowlog.registry.display import Decoder
+from flowlog.streams.topology.names import TYPES_SUFFIX
 
 MAIN: Final = "main"
 Place = tuple[str, str]
@@ -70,6 +73,7 @@ class Catalog:
         self.sources: dict[Place, Source] = {}
         self._cluster, self._decoding, self._schemas = cluster, decoding, schemas
         self._stack, self._watch = stack, watch
+        self._published = PublishedTypes(cluster)
         self._copies: dict[Place, Source] = {}
 
     @cached_property
@@ -93,7 +97,11 @@ class Catalog:
 
     def names(self) -> dict[str, str]:
         """Whether it is a topic or a table, for each name as it is typed. None is internal."""
-        topics = {as_typed(name): "topic" for name in self.topic_names if name[0] != "_"}
+        topics = {
+            as_typed(name): "topic"
+            for name in self.topic_names
+            if name[0] != "_" and not name.endswith(TYPES_SUFFIX)
+        }
         return topics | {as_typed(*place): "table" for place in sorted(self._workers)}
 
     def forget_tables(self) -> bool:
@@ -153,7 +161,11 @@ class Catalog:
                     code="SQL_ERROR",
                 )
         options = {name: self._decoding.by_topic.get(name, self._decoding.common)}
-        opened = open_topics(self._cluster, options, self._schemas, self._watch)
+        opened = open_topics(self._cluster, options, self._schemas, self._watch, self._published)
+        if name.endswith("-repartition"):
+            self._watch.warnings[f"trimmed {name}"] = (
+                f"{name} is a repartition topic: its app deletes the records that it has processed"
+            )
         self.sources[MAIN, name] = opened[name]
 
     def _open_table(self, place: Place, table: Place) -> None:

@@ -13,7 +13,8 @@ from flowlog.errors import FlowlogError
 from flowlog.frames.source import Watch
 from flowlog.frames.topics import TopicSource, committed_ranges
 
-from .session import Cells, Query, Result
+from .result_cells import Cells
+from .session import Query, Result
 
 POLL_S: Final = 0.25
 RERUN_S: Final = 1.0

@@ -1,20 +1,23 @@
-"""Loads the libraries of the extra, in a process that does nothing but run SQL."""
+"""Loads the libraries of the extra, in a process that does nothing but run SQL or an export."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 
 from flowlog.base.extras import require
 
 
-def load_libraries(needed_by: str) -> None:
+def load_libraries(
+    needed_by: str, names: Sequence[str] = ("duckdb", "pyarrow"), *, extra: str = "duckdb"
+) -> None:
     """Raises MissingExtraError.
 
-    Arrow and DuckDB import pandas and NumPy if they can. That takes longer than most queries, and
-    no query needs them.
+    Arrow and DuckDB import pandas and NumPy if they can, and kio imports Hypothesis. That takes
+    longer than most queries, and no query needs them.
     """
     if "pyarrow" not in sys.modules:
-        for name in "pandas", "numpy":
+        for name in "pandas", "numpy", "hypothesis":
             sys.modules.setdefault(name, None)  # type: ignore[arg-type]  # an import of it fails
-    for name in "duckdb", "pyarrow":
-        require(name, extra="duckdb", needed_by=needed_by)
+    for name in names:
+        require(name, extra=extra, needed_by=needed_by)

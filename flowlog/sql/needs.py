@@ -76,9 +76,9 @@ def find_needs(connection: Any, text: str) -> Needs:
     return Needs(scans, has_star, len(reads) == 1 and {o["type"] for o in operators} <= _ROW_BY_ROW)
 
 
-def describes(connection: Any, text: str) -> bool:
+def describes(tree: Node) -> bool:
     """Whether a statement asks for the columns of something."""
-    return any(one.get("show_type") == "DESCRIBE" for one in nodes(syntax_tree(connection, text)))
+    return any(one.get("show_type") == "DESCRIBE" for one in nodes(tree))
 
 
 def syntax_tree(connection: Any, text: str) -> Node:

@@ -44,9 +44,16 @@ class Problem:
         self.position_bytes = int(position) if position.isdigit() else None
 
     @property
-    def may_be_about_types(self) -> bool:
+    def missing_column(self) -> str | None:
         is_missing = self._fields.get("error_subtype") == "COLUMN_NOT_FOUND"
-        return self.kind in ("Binder", "Conversion", "Invalid Input") and not is_missing
+        return self._fields.get("name", "") if is_missing else None
+
+    @property
+    def may_be_about_types(self) -> bool:
+        return (
+            self.kind in ("Binder", "Conversion", "Invalid Input", "Out of Range")
+            and self.missing_column is None
+        )
 
     def missing_table(self) -> tuple[str | None, str] | None:
         """The schema, if that is missing too, and the name."""
@@ -67,8 +74,7 @@ class Problem:
                 code="SQL_LIMIT",
                 hint="select fewer rows, or run flowlog sql with a higher --memory",
             )
-        if self._fields.get("error_subtype") == "COLUMN_NOT_FOUND":
-            name = self._fields.get("name", "")
+        if (name := self.missing_column) is not None:
             known = [*columns, *self._fields.get("candidates", "").split(",")]
             close = get_close_matches(name, known, n=1)
             first, more = f"there is no column {name!r}", []

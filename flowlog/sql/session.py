@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, TypeVar
 
 import duckdb
 
@@ -20,15 +20,16 @@ from flowlog.frames.source import ColumnsChangedError, Watch
 from flowlog.registry.display import open_decoder
 
 from . import lockdown
-from .catalog import Catalog, Decoding, quoted
-from .mixed import mixed_hint, mixed_warnings
-from .needs import Needs, describes
+from .advice import type_hint, type_warnings, whole_row_warnings
+from .catalog import Catalog, Decoding
+from .hidden_fields import topics_to_search
+from .needs import Needs, describes, syntax_tree
 from .problems import Problem, keyword_hint, quoting_hint
+from .result_cells import HAS_MONTHS, Cells, conversions, result_schema
+from .stored_types import stored_type_attempts
 from .views import UNREAD, Views
 
 T = TypeVar("T")
-Cells = Literal["text", "flat", "json", "typed"]
-"""What a result holds: text; text with nested values as JSON; JSON; or types that Parquet has."""
 
 MEMORY_BYTES: Final = 1 << 30
 HELD_BYTES: Final = 32 << 20
@@ -37,10 +38,6 @@ SMALL_RECORDS: Final = 200_000
 """Topics of this size are read whole for DESCRIBE, or if a statement does not fit their samples."""
 _BATCH_ROWS: Final = 2048
 _SHOW_TABLES: Final = re.compile(r"(?i)(\s|--.*\n)*show\s+(all\s+)?tables[\s;]*(--.*\s*)?")
-_NESTED: Final = re.compile(r"(?s)(STRUCT|TUPLE|MAP)\(.*|.*\]")
-_NOT_IN_PARQUET: Final = re.compile(
-    r"\b(INTERVAL|VARIANT|UNION|BIT|BIGNUM|UHUGEINT|TIME WITH TIME ZONE)\b"
-)
 
 
 @dataclass(slots=True)
@@ -196,8 +193,11 @@ class Query:
         self.text = _listing(catalog) if _SHOW_TABLES.fullmatch(text) else text
         self._type = self._connection.extract_statements(self.text)[0].type
         self._plans = True
-        self._is_sampled = True
-        self._describes = describes(self._connection, self.text)
+        self._has_months = False
+        self._tree = syntax_tree(self._connection, self.text)
+        self._attempts: Iterator[str] | None = None
+        self._type_error: BaseException | None = None
+        """What the attempts with stored types are to avoid."""
         self._described: set[str] = set()
         self._warned: set[str] = set()
         catalog.open_dotted(text)
@@ -214,8 +214,11 @@ class Query:
             FlowlogError: SQL_ERROR, SQL_LIMIT, INVALID_RECORD, or the cluster's error.
         """
         while True:
-            if self._describes:
+            if describes(self._tree):
                 self._look_beyond_samples()
+            for topic in topics_to_search(self._tree, self.catalog.topics):
+                if topic.is_sampled:
+                    topic.learn_all()
             views = Views(self._connection, self.catalog.sources)
             with ExitStack() as afterwards, self._session.transaction(views):
                 try:
@@ -223,7 +226,8 @@ class Query:
                 except (duckdb.Error, OSError) as error:
                     failure = views.failure or error
                 else:
-                    afterwards.callback(self._warn_of_mixed_types)
+                    self._attempts = None
+                    afterwards.callback(self._warn_of_columns)
                     yield result
                     if not self.is_select:
                         views.drop()
@@ -244,12 +248,14 @@ class Query:
                     " flowlog sql --sample all looks at every record"
                 )
 
-    def _warn_of_mixed_types(self) -> None:
+    def _warn_of_columns(self) -> None:
         """Once, however often the statement runs."""
-        for subject, text in mixed_warnings(self.catalog.sources, self.needs).items():
-            if subject not in self._warned:
-                self._warned.add(subject)
-                self.watch.warnings[subject] = text
+        for text in type_warnings(self.catalog.sources, self.needs) + whole_row_warnings(
+            self._tree, self.needs
+        ):
+            if text not in self._warned:
+                self._warned.add(text)
+                self.watch.warnings[text] = text
 
     def _start(self, views: Views, cells: Cells, rows_max: int | None) -> Result:
         self.needs = views.create(self.text, plans=self._plans)
@@ -262,12 +268,14 @@ class Query:
             return Result()
         if self._type == duckdb.StatementType.EXPLAIN:
             relation = relation.project("unnest(string_split(trim(#2, chr(10)), chr(10))) as plan")
-        names, types = relation.columns, list(map(str, relation.types))
+        names, types = relation.columns, relation.types
         if rows_max is not None:
             relation = relation.limit(rows_max)
-        relation = relation.project(_conversions(names, types, cells))
+        relation = relation.project(conversions(names, types, cells, has_months=self._has_months))
         reader = self._session.call(lambda: views.read(relation, _BATCH_ROWS))
-        result, size_bytes = Result(names, types, reader.schema), 0
+        if (schema := result_schema(reader.schema, types)) != reader.schema:
+            reader = (batch.cast(schema) for batch in reader)
+        result, size_bytes = Result(names, list(map(str, types)), schema), 0
         while (batch := self._next(reader)) is not None:
             result.held.append(batch)
             if (size_bytes := size_bytes + batch.nbytes) > HELD_BYTES:
@@ -305,12 +313,33 @@ class Query:
             if UNREAD in problem.message and self._plans:
                 self._plans = False
                 return None
-            if problem.kind in _MISFITS and self._is_sampled and self._is_small():
-                self._is_sampled = False
-                for topic in self.catalog.topics:
+            if HAS_MONTHS in problem.message and not self._has_months:
+                self._has_months = True
+                self.watch.warnings["months"] = f"{HAS_MONTHS}, so the intervals are text"
+                return None
+            sampled = [one for one in self.catalog.topics if one.is_sampled]
+            if problem.kind in _MISFITS and sampled and self._is_small():
+                for topic in sampled:
                     topic.learn_all()
                 return None
+            if problem.may_be_about_types or problem.missing_column == "value" or self._attempts:
+                return self._try_stored_types(failure)
+        self.watch.warnings.pop("stored", None)
         raise self._explained(failure) from None
+
+    def _try_stored_types(self, failure: BaseException) -> None:
+        if self._attempts is None:
+            self._attempts = stored_type_attempts(self.catalog.sources.values(), self.text)
+            self._type_error = self._explained(failure)
+        assert self._type_error is not None
+        self.watch.warnings.pop("stored", None)
+        if (names := next(self._attempts, None)) is None:
+            self._attempts = None
+            raise self._type_error from None
+        self.watch.warnings["stored"] = (
+            f"the statement reads {names} as stored, where text compares as text, because it fails"
+            f" on the type that DESCRIBE shows: {self._type_error}"
+        )
 
     def _is_small(self) -> bool:
         ranges = [one for topic in self.catalog.topics for one in topic.ranges.values()]
@@ -324,11 +353,11 @@ class Query:
         problem, hint = Problem(failure), quoting_hint(self.text)
         topics = self.catalog.topics
         if problem.may_be_about_types and not hint:
-            hint = mixed_hint(self.catalog.sources, self.text)
+            hint = type_hint(self.catalog.sources, self.text)
         if problem.kind in _MISFITS and not hint:
-            if empty := [one.name for one in topics if one.is_blank]:
+            if empty := [one.name for one in topics if not one.columns.layout.columns]:
                 hint = f"{empty[0]} has no values to take columns from"
-            elif self._is_sampled and not all(one.options.samples_all for one in topics):
+            elif any(one.is_sampled for one in topics):
                 hint = "the columns are those of a sample; flowlog sql --sample all finds all"
             elif self.catalog.sources and problem.kind == "Binder":
                 hint = "DESCRIBE lists the columns of a topic or table"
@@ -342,20 +371,6 @@ _HINTS: Final = {
     "INVALID_RECORD": "flowlog sql --on-error null goes on; --value-format text shows the value",
     "COLUMNS_CHANGED": "the result is incomplete; run it with --sample all",
 }
-
-
-def _conversions(names: list[str], types: list[str], cells: Cells) -> str:
-    parts = []
-    for number, (name, kind) in enumerate(zip(names, types, strict=True), 1):
-        value = f"#{number}"
-        if cells == "json":
-            value = f"coalesce(to_json({value})::varchar, 'null')"
-        elif cells == "flat" and _NESTED.fullmatch(kind):
-            value = f"to_json({value})::varchar"
-        elif cells != "typed" or _NOT_IN_PARQUET.search(re.sub(r"""".*?"|'.*?'""", "", kind)):
-            value += "::varchar"
-        parts.append(f"{value} as {quoted(name)}")
-    return ", ".join(parts)
 
 
 def _listing(catalog: Catalog) -> str:

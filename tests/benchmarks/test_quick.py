@@ -144,5 +144,6 @@ def test_the_benchmark_of_backups_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
-def test_the_loading_benchmark_prints_its_table() -> None:
+def test_the_benchmarks_of_files_print_their_tables() -> None:
     assert re.search(r"^csv +csv +\d", _run("benchmarks.loading"), re.MULTILINE)
+    assert re.search(r"^parquet +\d", _run("benchmarks.exporting"), re.MULTILINE)

@@ -4,13 +4,14 @@ import csv
 import gzip
 import io
 import json
+import subprocess
 import sys
 from uuid import uuid4
 
 import pytest
 from confluent_kafka import Producer
 
-from flowlog.cli import export_files, state
+from flowlog.cli import export_csv, state
 from tests.registry.serving import serving
 
 
@@ -126,8 +127,9 @@ def test_json_lines_keep_their_digits_and_parquet_has_exact_types(ask, mixed, tm
     ask("export", mixed, str(path := tmp_path / "out.parquet"))
     table = pyarrow.parquet.read_table(path)
     types = [str(table[name].type) for name in ("_timestamp", "n", "big", "x", "_deleted")]
-    assert types == ["timestamp[ms, tz=UTC]", "int64", "string", "double", "bool"]
+    assert types == ["timestamp[us, tz=UTC]", "int64", "decimal128(38, 0)", "double", "bool"]
     assert table["n"].to_pylist() == [1, -2, None, None, None]
+    assert [table[f"_{part}_base64"][2].as_py() for part in ("key", "value")] == ["/w==", "/g=="]
 
 
 def test_csv_goes_to_avro_and_back(ask, attempt, topic, tmp_path):
@@ -138,10 +140,11 @@ def test_csv_goes_to_avro_and_back(ask, attempt, topic, tmp_path):
         options = "--format", "csv", "--registry", registry.url
         ask("produce", topic, *options, "--value-schema", str(schema), stdin="id;price\n007;1,5\n")
         assert ask("export", topic, *options, "--values-only") == "id,price\r\n007,1.5\r\n"
-        code, _, err = attempt(
-            "produce", topic, *options, "--value-schema", str(schema), stdin="id;price\n7;1,5\n"
-        )
-        assert (code, "--column" in err) == (1, True), err
+        loading = "produce", topic, *options, "--value-schema", str(schema)
+        ask(*loading, stdin="id;price\n7;1,5\n")
+        assert ask("consume", topic, "-e", *options[2:]).endswith('{"id":"7","price":1.5}\n')
+        code, _, err = attempt(*loading, stdin="id;price\n7;1\n8;free\n")
+        assert (code, "line 3: 'free' in column 'price'" in err) == (1, True), err
 
 
 def test_an_export_leaves_out_aborted_records(ask, topic, flowlog_broker):
@@ -161,7 +164,7 @@ def test_an_export_leaves_out_aborted_records(ask, topic, flowlog_broker):
 
 def test_a_failed_export_keeps_the_old_file(attempt, mixed, tmp_path, monkeypatch):
     (path := tmp_path / "out.csv").write_text("old")
-    monkeypatch.setattr(export_files, "COLUMNS_MAX", 8)
+    monkeypatch.setattr(export_csv, "COLUMNS_MAX", 8)
     code, _, err = attempt("export", mixed, str(path))
     assert (code, "different fields" in err) == (1, True)
     assert (list(tmp_path.iterdir()), path.read_text()) == ([path], "old")
@@ -187,3 +190,31 @@ def test_a_tables_values_are_spread_over_columns(run, monkeypatch):
     expected = ["key,n,value.key", "a,1,", "b,2,k"]
     assert run("export", "totals", "--table", "--format", "csv")[1].split() == expected
     assert run("state", "scan", "totals", "-o", "csv")[1].split() == expected
+
+
+def test_export_and_sql_write_the_same_parquet(ask, topic, tmp_path):
+    import pyarrow.parquet
+
+    rows = (
+        '{"x":1.5,"day":"2026-01-02","s":{"l":[1]},"j":1}\n{"x":NaN,"d":90071992547409.93,"j":[]}\n'
+    )
+    ask("produce", topic, "-H", "a=b", stdin=rows)
+    ask("export", topic, str(packed := tmp_path / "a.parquet.gz"))
+    ask("sql", f'from "{topic}"', "--file", path := str(tmp_path / "b.parquet"))
+    exported = pyarrow.parquet.read_table(io.BytesIO(gzip.decompress(packed.read_bytes())))
+    queried = pyarrow.parquet.read_table(path).select(exported.column_names)
+    assert (exported.schema, str(exported.to_pylist())) == (
+        queried.schema,
+        str(queried.to_pylist()),
+    )
+    assert (str(exported["x"].type), str(exported["d"][1])) == ("double", "90071992547409.93")
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl"])
+def test_an_export_as_text_needs_no_extra(ask, mixed, flowlog_broker, form):
+    code = "import sys; sys.modules.update(pyarrow=None, duckdb=None, fastavro=None); from flowlog.cli.main import main; main()"
+    words = "export", mixed, "--format", form
+    out = subprocess.check_output(
+        [sys.executable, "-c", code, "-b", flowlog_broker.bootstrap, *words]
+    )
+    assert out.decode() == ask(*words)

@@ -220,3 +220,19 @@ def test_the_tables_of_an_app_can_be_joined_with_topics(
             assert "needs a token" in run("sql", "-b", flowlog_broker.bootstrap, f"from {name}")[2]
     finally:
         worker.stop()
+
+
+def test_each_followed_result_has_a_mark_also_an_empty_one(run, ask, flowlog_broker, monkeypatch):
+    def write_more(_):
+        if (value := next(values, None)) is None:
+            raise KeyboardInterrupt
+        write(flowlog_broker, "followed", [value])
+
+    ask("topics", "create", "followed", "-p", "1")
+    values = iter([1, 2])
+    monkeypatch.setattr("flowlog.cli.sql.printing._warn", write_more)
+    monkeypatch.setattr("flowlog.sql.following.RERUN_S", 0)
+    monkeypatch.setattr("flowlog.sql.following.POLL_S", 0)
+    text = "select count(*) n from followed having n != 1"
+    out = run("sql", "-b", flowlog_broker.bootstrap, "--follow", "-o", "jsonl", text)[1]
+    assert out.split() == ['{"_result":1}', '{"n":0}', '{"_result":2}', '{"_result":3}', '{"n":2}']

@@ -6,11 +6,16 @@ from contextlib import ExitStack, contextmanager
 
 from confluent_kafka import Producer
 
+import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.frames.records import TopicOptions
 from flowlog.frames.source import Watch
-from flowlog.frames.topics import TopicOptions, open_topics
+from flowlog.frames.topics import open_topics
 from flowlog.registry.display import open_decoder
+from flowlog.streams.control.type_log import publish_types
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.direct.transport import admin_of
 
 START_MS = 1_700_000_000_000
 
@@ -68,3 +73,12 @@ def opened(cluster, topic, *, registry=None, **options):
     with ExitStack() as stack:
         schemas, watch = open_decoder(cluster, stack, registry), Watch()
         yield open_topics(cluster, {topic: TopicOptions(**options)}, schemas, watch)[topic], watch
+
+
+def declare(cluster, topic=None, *, app="shop", **types):
+    """Publish an app with only this topic, as its worker would. Returns the topic."""
+    declaring = fl.App(app)
+    declared = topic and declaring.topic(topic, **types)
+    topics = (declared,) if topic else ()
+    publish_types(admin_of(cluster), Topology(app, declaring.on_error, (), (), topics))
+    return declared

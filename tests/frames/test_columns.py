@@ -2,8 +2,10 @@
 
 import json
 import random
+import re
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from typing import Any
 
 import msgspec
 import pyarrow as pa
@@ -14,11 +16,19 @@ from hypothesis import strategies as st
 from flowlog.errors import FlowlogError
 from flowlog.frames import json_columns, records
 from flowlog.frames.formats import Formats
-from flowlog.frames.layout import is_json
+from flowlog.frames.layout import MisfitError, is_json
+from flowlog.frames.published import SourceTypes
 from flowlog.frames.raw import RAW
-from flowlog.frames.records import MisfitError, RecordColumns
+from flowlog.frames.records import RecordColumns, TopicOptions
+from flowlog.frames.value_arrays import value_array
 from flowlog.registry.display import Decoder, json_encoder
 from flowlog.registry.schemas import Resolved
+from flowlog.schema.annotations import describe
+from flowlog.schema.clock_times import in_utc
+from flowlog.schema.declarations import for_columns
+from flowlog.schema.value_reading import read_scalar
+from flowlog.streams.serdes.published import PartType
+from tests.schema.cases import FIELD_TYPES, Reading
 
 AVRO = {
     "type": "record",
@@ -54,12 +64,12 @@ def raw_of(values, keys=None):
     return pa.record_batch(columns, schema=RAW)
 
 
-def learned(raw, form="auto"):
-    formats = Formats(Decoder(find_schema))
-    if form == "auto":
-        form = formats.detect(raw["value"].drop_null().to_pylist())
-    columns = RecordColumns("t", formats, "auto", form)
-    columns.learn(raw)
+def learned(raw, form="auto", declared=None):
+    types = SourceTypes(value=PartType("json", for_columns(describe(declared))))
+    columns = RecordColumns(
+        "t", Formats(Decoder(find_schema)), TopicOptions(value=form), types, [raw]
+    )
+    columns.learn(raw, is_sample=True)
     return columns
 
 
@@ -231,7 +241,8 @@ def is_same(cell, value):
 def test_scalars_of_several_types_are_plain_text(values, cells, types):
     columns = learned(raw := raw_of([json.dumps({"x": one}).encode() for one in values]))
     assert columns.convert(raw, columns.plan(None, True, "fail"))["x"].to_pylist() == cells
-    assert [name for one in columns.mixed() for name in one.types] == types.split()
+    named = re.findall(r"mixed types \((.*?)\)", " ".join(one.problem for one in columns.caveats()))
+    assert " ".join(named).replace(",", "") == types
 
 
 @given(COLUMNS, COLUMNS)
@@ -251,3 +262,92 @@ def test_a_value_is_kept_exactly_or_does_not_fit(sampled, others):
         assert [one and json.loads(one) for one in cells] == sampled + others
     else:
         assert is_same(cells, sampled + others)
+
+
+@pytest.mark.parametrize("more", ["", ', "l": [1, 2]'])
+@pytest.mark.parametrize(
+    "text", ["90071992547409.93", "0.12345678901234567", "9.007199254740993e3", "1e-400"]
+)
+def test_a_number_that_a_double_would_change_stays_as_written(text, more):
+    def raw(*numbers):
+        return raw_of([f'{{"x": {one}{more}}}'.encode() for one in numbers])
+
+    doubles = raw(0.1 + 0.2, "0.10000000000000001", 1700000000.1234567)
+    columns = learned(doubles)
+    assert json_columns.parse_objects(doubles["value"], [columns.layout.columns["x"]], None)
+    with pytest.raises(MisfitError):
+        columns.convert(raw(text), columns.plan(["x"], False, "fail"))
+    columns.learn(raw(text))
+    assert Decimal(
+        columns.convert(raw(text), columns.plan(["x"], False, "fail"))["x"][0].as_py()
+    ) == Decimal(text)
+
+
+@pytest.mark.parametrize(
+    ("texts", "kind", "caveat"),
+    [
+        (["3/25/2026", "1/2/2026"], "date32[day]", ""),
+        (["1/2/2026"], "string", "do not settle"),
+        (["9/30/16"], "string", "century"),
+        (["2026-01-02T03:04:05.123456789Z"], "string", "nanoseconds"),
+        (["2026-01-02 03:04", "2026-01-02 03:04Z"], "timestamp[us, tz=UTC]", "without a zone"),
+    ],
+)
+def test_what_looks_like_times_is_converted_or_has_a_caveat(texts, kind, caveat):
+    columns = learned(raw := raw_of([json.dumps({"x": one}).encode() for one in texts]))
+    assert str(columns.convert(raw, columns.plan(None, True, "fail"))["x"].type) == kind
+    assert [caveat in one.problem for one in columns.caveats()] == [True] * bool(caveat)
+
+
+ODD = [
+    *(None, True, 0, -7, 2**53 + 1, 2**63, 10**40, 0.5, 1e-7, 1e300, float("nan"), [], {}, [None], [[1, 2]]),
+    *("", "7", "-0", "007", "9.500", "1.", "1E+3", "0E-50", "9" * 38, "0." + "1" * 38, "NaN", "true", "QQ==", "QQ"),
+    *("2024-02-29", "2026-02-29", "0001-01-01", "20260102", "1/2/2026", "25/3/2026", "3/25/2026", "9/30/16"),
+    *("2026-01-02T03:04:05", "2026-01-02 03:04:05.5-01:30", "2026-01-02T03:04:05.1234567Z"),
+    *("10:00", "10:00:01.5", "10:00:01Z", "P1Y", "-PT0.5S", "P999999999D", "0" * 32, {"price": "1.125", "new": 1}),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("rounds", [4, pytest.param(400, marks=pytest.mark.slow)])
+def test_any_values_get_a_column_under_any_declaration(rounds):
+    """The finder, the fast ways and `read_scalar` must agree, or a scan would start again for ever."""
+    rng = random.Random(rounds)
+    for hint in [Any, Any, *(one.hint for one in FIELD_TYPES.values())] * rounds:
+        at = rng.randrange(len(ODD))
+        values = [rng.choice(ODD[at : at + rng.choice([1, 4, 50])]) for _ in range(3)]
+        values = list(
+            map(rng.choice([lambda x: x] * 3 + [lambda x: [x], lambda x: {"due": x}]), values)
+        )
+        batches = [raw_of([json.dumps({"x": one}).encode()]) for one in values]
+        columns = learned(batches[0], "json", Reading[hint])
+        for raw in batches * 3:
+            columns.learn(raw)
+        described, plan = columns.layout.columns["x"].type, columns.plan(["x"], True, "fail")
+        for raw, value in zip(batches, values, strict=True):
+            [cell] = columns.convert(raw, plan)["x"].to_pylist()
+            assert str([cell]) == str(value_array(described, [value]).to_pylist()), (hint, values)
+            if value is not None and described.column_kind not in ("json", "text") and cell == cell:
+                expected = read_scalar(described, value)
+                if described.kind == "datetime":
+                    cell, expected = in_utc(cell), in_utc(expected)
+                assert cell == expected, (hint, values)
+
+
+def test_googles_messages_are_their_values_at_any_depth():
+    imports = "".join(
+        f'import "google/protobuf/{one}.proto";' for one in ("wrappers", "timestamp", "duration")
+    )
+    SCHEMAS[4] = Resolved(
+        f"""syntax = "proto3"; {imports} message Row {{ google.protobuf.Int64Value big_n = 1; Row next = 2;
+        google.protobuf.Timestamp at = 3; google.protobuf.Duration took = 4; map<int32, uint64> m = 5; }}""",
+        "PROTOBUF",
+    )
+    given = {
+        "big_n": "7",
+        "next": {"big_n": "8"},
+        "at": "1970-01-01T00:00:00.000000001Z",
+        "took": "3s",
+        "m": {"1": "2"},
+    }
+    [row] = fields(converted([framed(4, given)]))
+    assert row | {"next": row["next"]["big_n"]} == given | {"big_n": 7, "next": 8, "m": [(1, 2)]}

@@ -12,14 +12,13 @@ from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any, TypedDict
 
-import msgspec
 import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.io import csv_table, files_reading
 from flowlog.schema.annotations import describe
-from flowlog.schema.stand_ins import annotation_of
+from flowlog.schema.value_reading import read_scalar
 from tests.io.driving import Driver
 
 
@@ -246,8 +245,8 @@ def test_the_source_states_the_types_of_its_parquet_files(tmp_path, caplog):
     rows = {"price": [Decimal("9.50"), Decimal("100.00")], "raw": [b"\xff", b""]}
     (tmp_path / "a.parquet").write_bytes(parquet_of(**rows))
     source = fl.io.files(tmp_path, value=dict, settle="0s")
-    typed = msgspec.convert(Driver(source).poll(), list[annotation_of(source.data_type())])
-    assert {name: [getattr(one, name) for one in typed] for name in rows} == rows
+    values, fields = Driver(source).poll(), source.data_type().fields
+    assert {f.name: [read_scalar(f.type, one[f.name]) for one in values] for f in fields} == rows
     assert "steps get 'price', 'raw' as text" in caplog.text
     declared = fl.io.files(tmp_path, value=TypedDict("Sale", {"Price": Decimal})).data_type()
     assert (declared.fields[0].type.precision, declared.fields[0].type.scale) == (5, 2)

@@ -24,11 +24,12 @@ from flowlog.schema.avro import avro_schema
 from flowlog.schema.json_schema import json_schema
 from flowlog.schema.sql import postgres_type, type_of_postgres
 from flowlog.schema.stored import type_from_json, type_to_json
+from flowlog.schema.value_reading import read_scalar
 from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.serdes.typed_json import described_decoder
 from tests.io.lake import batch_of, run_of
 from tests.registry.serving import generated
-from tests.schema.cases import FIELD_TYPES, Reading
+from tests.schema.cases import CLASSES, FIELD_TYPES, Reading
+from tests.schema.ways import WAYS_OUT, Trip
 
 
 class Order(pydantic.BaseModel):
@@ -53,7 +54,6 @@ STORED_ORDER = json.loads("""{"version": 1, "type": {"kind": "record", "name": "
 def test_the_stored_form_does_not_change():
     assert type_to_json(describe(Order)) == STORED_ORDER
     assert type_from_json(STORED_ORDER) == describe(Order)
-    assert described_decoder(type_from_json(STORED_ORDER))(b'{"at": null}').total == Decimal("0.5")
 
 
 def test_a_newer_or_damaged_stored_form_is_refused():
@@ -71,9 +71,10 @@ def test_pydantics_own_spellings_are_read_without_the_class(spelling):
         raw: bytes | None = b"???"
         span: timedelta = timedelta(-800, 1, 2)
 
-    for data in b"{}", serde_for(Row).encode(Row()):
-        found = described_decoder(describe(Row))(data)
-        assert (found.raw, found.span) == (Row().raw, Row().span)
+    stored = json.loads(serde_for(Row).encode(Row()))
+    assert {f.name: read_scalar(f.type, stored[f.name]) for f in describe(Row).fields} == dict(
+        Row()
+    )
 
 
 def kinds(described):
@@ -90,7 +91,9 @@ def test_each_format_gives_back_the_kinds_that_it_was_given(name):
     own = described.fields[1].type
     assert kinds(type_of_arrow(arrow_type(described))) == kinds(described)
     if own.kind not in ("datetime", "time"):  # JSON Schema's formats need a zone.
-        assert kinds(parsed(json_schema(described), "JSON")) == kinds(described)
+        assert kinds(
+            parsed(json_schema(describe(Reading[FIELD_TYPES[name].hint])), "JSON")
+        ) == kinds(described)
     if name != "duration":
         assert kinds(parsed(avro_schema(described, "Row"))) == kinds(described)
     spelled = postgres_type(own).lower() + " without time zone" * (name == "time")
@@ -157,3 +160,27 @@ def test_the_model_needs_no_extra():
         f"import sys; from flowlog.schema import {names}; assert not {extras} & {{*sys.modules}}"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_records_that_all_refer_to_each_other_have_a_bounded_description():
+    names = [f"R{n}" for n in range(16)]
+    body = "".join(f"{one} f{at} = {at};" for at, one in enumerate(names, 1))
+    proto = 'syntax = "proto3";' + "".join(f"message {one} {{{body}}}" for one in names)
+    fields = {"properties": {one: {"$ref": f"#/$defs/{one}"} for one in names}}
+    avro = {"type": "record", "name": "R", "fields": []}
+    for n in range(40):
+        twice = [{"name": "a", "type": avro}, {"name": "b", "type": avro["name"]}]
+        avro = {"type": "record", "name": f"R{n}", "fields": twice}
+    for described in (
+        parse(Resolved(proto, "PROTOBUF")).data_type(),
+        parsed(fields | {"$defs": dict.fromkeys(names, fields)}, "JSON"),
+        parsed(avro),
+    ):
+        assert 500 < len(kinds(described)) < 20_000
+
+
+def test_sqlite_sorts_decimals_that_declare_at_most_15_digits(tmp_path):
+    hint = Annotated[Decimal, pydantic.Field(max_digits=15, decimal_places=2)]
+    values = list(map(Decimal, ["-0.01", "9.50", "101.00", "9999999999999.99"]))
+    trip = Trip(CLASSES["pydantic"](hint), FIELD_TYPES["decimal"], values, tmp_path)
+    assert [Decimal(str(x)) for _, x in WAYS_OUT["sqlite"](trip, trip.rows)] == values

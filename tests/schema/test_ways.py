@@ -10,7 +10,7 @@ import pytest
 
 from flowlog.errors import ConfigError
 from tests.schema.cases import CLASSES, FIELD_TYPES, POSTGRES_TYPES, in_tokyo
-from tests.schema.ways import WAYS_IN, WAYS_OUT, Trip, plain
+from tests.schema.ways import FORMATS, THROUGH_A_BROKER, WAYS_IN, WAYS_OUT, Trip, plain
 
 REFUSED = {
     ("avro", "duration"): (ConfigError, "has no Avro type"),
@@ -37,10 +37,10 @@ def comparable(value, is_set=False):
 
 
 @in_tokyo()
-def check(kind, name, routes, folder, pg=None):
+def check(kind, name, routes, folder, pg=None, broker=None):
     field, rng = FIELD_TYPES[name], random.Random(f"{kind} {name}")
     values = [field.draw(rng) for _ in range(12)] + [float("-inf")] * (name == "float")
-    trip, arrived = Trip(CLASSES[kind](field.hint), field, values, folder, pg), {}
+    trip, arrived = Trip(CLASSES[kind](field.hint), field, values, folder, pg, broker), {}
     expected = [(at, comparable(one, name == "set")) for at, one in enumerate(values)]
     in_order = sorted(expected, key=lambda pair: pair[::-1]) if field.is_ordered else expected
     for way_in, way_out in routes:
@@ -52,6 +52,7 @@ def check(kind, name, routes, folder, pg=None):
             arrived[way_in] = WAYS_IN[way_in](trip)
             # The sink that has written this file gave its plain datetimes a zone.
             assert arrived[way_in] == trip.rows or (way_in, name) == ("parquet", "naive"), way_in
+        trip.way_in = way_in
         pairs = WAYS_OUT[way_out](trip, arrived[way_in])
         found = [(at, comparable(one, name == "set")) for at, one in pairs]
         assert sorted(found) == expected, (way_in, way_out)
@@ -59,7 +60,9 @@ def check(kind, name, routes, folder, pg=None):
 
 
 def local(ways):
-    return [name for name in ways if not name.startswith(("postgres", "iceberg"))]
+    return [
+        name for name in ways if not name.startswith(("postgres", "iceberg", *THROUGH_A_BROKER))
+    ]
 
 
 EACH_TYPE = list(zip(cycle(CLASSES), FIELD_TYPES))
@@ -78,6 +81,16 @@ def test_each_type_reaches_iceberg(kind, name, tmp_path):
     check(kind, name, [("json", "iceberg")], tmp_path)
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
+def test_each_type_reaches_sql_exports_and_the_console(kind, name, tmp_path, broker):
+    routes = [
+        *product(["json"], THROUGH_A_BROKER),
+        (random.Random(name).choice([*FORMATS][1:]), "sql and export"),
+    ]
+    check(kind, name, routes, tmp_path, broker=broker)
+
+
 @pytest.mark.servers
 @pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
 def test_each_type_is_copied_within_postgres(kind, name, tmp_path, pg):
@@ -89,4 +102,11 @@ def test_each_type_is_copied_within_postgres(kind, name, tmp_path, pg):
 @pytest.mark.parametrize(("kind", "name"), list(product(CLASSES, FIELD_TYPES)))
 def test_every_combination(kind, name, tmp_path, pg):
     pg.sql(POSTGRES_TYPES)
-    check(kind, name, product(WAYS_IN, WAYS_OUT), tmp_path, pg)
+    check(kind, name, product(WAYS_IN, sorted(WAYS_OUT.keys() - THROUGH_A_BROKER)), tmp_path, pg)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "name"), list(product(CLASSES, FIELD_TYPES)))
+def test_every_combination_through_a_broker(kind, name, tmp_path, broker):
+    """The other ways in give the same topic as JSON does."""
+    check(kind, name, product(FORMATS, THROUGH_A_BROKER), tmp_path, broker=broker)

@@ -9,23 +9,29 @@ import csv
 import dataclasses
 import enum
 import json
+import re
 import sqlite3
 from contextlib import closing
 from datetime import timedelta
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
 
+import duckdb
 import msgspec
 import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
 
 import flowlog as fl
-from flowlog.schema.stored import type_from_json, type_to_json
+from flowlog.cli.main import main
+from flowlog.client.topics import NewTopic, create_topic
+from flowlog.sql.locked import Limits
+from flowlog.sql.locked_process import answer
 from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.serdes.typed_json import described_decoder
+from tests.frames.logs import cluster_of, declare, write
 from tests.io.driving import Driver
 from tests.io.lake import batch_of, run_of
 from tests.schema.cases import FieldType
@@ -38,6 +44,9 @@ class Trip:
     values: list
     folder: Path
     pg: Any = None
+    broker: Any = None
+    way_in: str = "json"
+    topics: dict = dataclasses.field(default_factory=dict)
 
     @property
     def rows(self):
@@ -205,21 +214,93 @@ def _to_frames(trip, rows):
         return _arrow_pairs(trip, client.to_arrow(out))
 
 
-def _to_reader_without_classes(trip, rows):
-    serde = serde_for(trip.cls)
-    published = type_from_json(json.loads(json.dumps(type_to_json(serde.data_type()))))
-    assert published == serde.data_type()
-    decode = described_decoder(published)
-    found = [decode(serde.encode(row)) for row in rows]
-    found.sort(key=lambda one: [getattr(one, name) for name in trip.order])
+def _topic(trip, rows):
+    """A topic with the rows and their published type, in the format of the way in; and the name of `x`."""
+    if trip.way_in not in trip.topics:
+        cluster, name = cluster_of(trip.broker), trip.path().name
+        create_topic(cluster, NewTopic(name, 1))
+        serde = declare(
+            cluster, name, value=FORMATS.get(trip.way_in, FORMATS["json"])(trip.cls)
+        ).value_serde
+        write(trip.broker, name, map(serde.encode, rows))
+        trip.topics[trip.way_in] = name, serde.data_type().fields[1].stored_name
+    return trip.topics[trip.way_in]
+
+
+def _query(trip, rows):
+    topic, x = _topic(trip, rows)
+    return f"select id, {x} as x from {topic} order by {', '.join(trip.order)}"
+
+
+def _written_by(trip, suffix, *command):
+    path = trip.path(suffix)
+    assert main(["-b", trip.broker.bootstrap, *command, str(path)]) == 0
+    return path
+
+
+def _with_tuples(trip, pairs):
+    """A tuple of several types is a list of text, with a warning."""
+    is_tuple = trip.field.hint == tuple[str, int]
+    return [(at, (x[0], int(x[1])) if is_tuple else x) for at, x in pairs]
+
+
+def _sql_table(trip, rows):
+    return pq.read_table(_written_by(trip, ".parquet", "sql", _query(trip, rows), "--file"))
+
+
+def _to_sql(trip, rows):
+    """`export` must write the same table."""
+    queried, (topic, _) = _sql_table(trip, rows), _topic(trip, rows)
+    exported = pq.read_table(_written_by(trip, ".parquet", "export", topic, "--values-only"))
+    assert exported.rename_columns(["id", "x"]).equals(queried.sort_by("id"))
+    return _with_tuples(trip, [row.values() for row in queried.to_pylist(maps_as_pydicts="strict")])
+
+
+def _to_text_export(form, trip, rows):
+    """The files source reads it back. A number must be one in JSON too."""
+    topic, x = _topic(trip, rows)
+    path = _written_by(
+        trip, f".{form}", "export", topic, "--values-only", *["--keep-formulas"] * (form == "csv")
+    )
+    if form == "jsonl" and trip.field.hint is Decimal:
+        assert f'"{x}":"' not in path.read_text()
+    cls = msgspec.defstruct("Row", [("id", int), ("x", trip.field.hint)], rename={"x": x})
+    if trip.field.hint is bytes and hasattr(trip.cls, "model_fields") and "json" in trip.way_in:
+        cls = trip.cls  # The file has pydantic's spelling, as the topic does.
+    if form == "jsonl" and trip.field.hint is float and trip.way_in != "json":
+        path.write_text(re.sub('"(-?Infinity)"', r"\1", path.read_text()))  # documented as strings
+    found = _read(dataclasses.replace(trip, cls=cls), path)
+    found.sort(key=lambda one: [plain(getattr(one, name)) for name in trip.order])
     return [(one.id, one.x) for one in found]
 
 
+def _to_console(trip, rows):
+    """Its query page gets text and the name of a type, from which DuckDB makes the values again."""
+    found = answer(cluster_of(trip.broker).settings, _query(trip, rows), Limits(), None)
+    texts, kind = [x for _, x in found.rows], found.columns[1][1]
+    result = duckdb.sql(f"select unnest(?::varchar[])::{kind}", params=[texts])
+    values = (
+        result.to_arrow_table()[0].to_pylist()
+        if "ZONE" in kind
+        else [x for (x,) in result.fetchall()]
+    )
+    return _with_tuples(trip, zip([int(at) for at, _ in found.rows], values, strict=True))
+
+
+FORMATS = {
+    "json": lambda cls: cls,
+    "avro": fl.avro,
+    "json_schema": fl.json_schema,
+    "msgpack": fl.msgpack,
+}
+THROUGH_A_BROKER = {
+    "sql and export": _to_sql,
+    "export csv": partial(_to_text_export, "csv"),
+    "export jsonl": partial(_to_text_export, "jsonl"),
+    "console": _to_console,
+}
 WAYS_IN = {
-    "json": partial(_through_format, lambda cls: cls),
-    "avro": partial(_through_format, fl.avro),
-    "json_schema": partial(_through_format, fl.json_schema),
-    "msgpack": partial(_through_format, fl.msgpack),
+    **{name: partial(_through_format, form) for name, form in FORMATS.items()},
     "csv": _from_csv,
     "json lines": partial(_from_json, "jsonl"),
     "json array": partial(_from_json, "json"),
@@ -231,7 +312,7 @@ WAYS_OUT = {
     "iceberg": _to_iceberg,
     "sqlite": _to_sqlite,
     "frames": _to_frames,
-    "published type": _to_reader_without_classes,
+    **THROUGH_A_BROKER,
     "postgres": partial(_to_postgres, False),
     "postgres, own table": partial(_to_postgres, True),
 }

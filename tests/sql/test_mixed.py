@@ -1,12 +1,15 @@
 """Fields whose values have several types: the answers, the warning, the errors and DESCRIBE."""
 
+from datetime import timedelta
+
 import pytest
 
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
 from flowlog.frames import raw
 from flowlog.sql import session
-from tests.frames.logs import cluster_of, write
+from flowlog.streams.progress import marks
+from tests.frames.logs import cluster_of, producer_of, send, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 
@@ -19,7 +22,7 @@ def cluster(flowlog_broker):
     cluster = cluster_of(flowlog_broker)
     zips = [{"zip": one, "n": 1, "to": {"zip": one}} for one in (10115, "10115", "10115")]
     events = [{"ref": 1, "tag": "a", "pad": "x" * 500}] * (LATE + 1500)
-    events[LATE] = {"ref": "r1", "tag": 5}
+    events[LATE] = {"ref": "r1", "tag": 5, "user": "ada", "n": 7}
     for name, values in ("zips", zips), ("events", events), ("odd", [{"x": "a"}, {"x": [1]}]):
         create_topic(cluster, NewTopic(name, 1))
         write(flowlog_broker, name, values)
@@ -93,3 +96,50 @@ def test_a_large_topic_says_that_its_types_are_a_samples(ask, monkeypatch):
     with pytest.raises(FlowlogError) as raised:
         ask("from events where _offset < 9 and ref = 'r1'")
     assert "--sample all" in raised.value.hint
+
+
+@pytest.mark.parametrize(
+    ("text", "word"),
+    [
+        ("from events natural join odd", "NATURAL JOIN"),
+        ("select distinct * from zips", "DISTINCT with *"),
+        ("from zips except from zips", "EXCEPT with *"),
+        ("select distinct columns('^[^_]') from zips", None),
+        ("from zips union all from zips", None),
+        ("select distinct * from (select n from zips) a natural join (select n from zips) b", None),
+    ],
+)
+def test_a_comparison_of_whole_records_has_a_warning(ask, text, word):
+    ask(text)
+    found = [one.partition(" also")[0] for one in warnings_of(ask.query) if "_offset" in one]
+    assert found == ([word] if word else [])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select count(*) from events where user = 'ada'",
+        "select distinct (select count(*) from events where n = 7) from zips",
+    ],
+)
+def test_a_field_that_the_sample_lacks_is_not_taken_for_something_else(ask, text, monkeypatch):
+    monkeypatch.setattr(session, "SMALL_RECORDS", 100)
+    assert ask(text) == [(1,)]
+
+
+def test_a_repartition_topic_is_read_without_its_marks(ask, cluster, flowlog_broker):
+    create_topic(cluster, NewTopic(topic := "shop-by-city-repartition", 1))
+    records = [{"value": marks.pack_mark(1, 2**41 - 1, marks.IDLE)}] * 3
+    records += [
+        {"key": "a", "value": b'{"n":2}' + end}
+        for end in (b"", marks.signature(10), marks.signature(200))
+    ]
+    send(producer_of(flowlog_broker), topic, records)
+    assert ask(f'select count(*), sum(n) from "{topic}"') == [(3, 6)]
+    assert "deletes the records" in warnings_of(ask.query)[0]
+
+
+def test_an_interval_with_months_is_text_in_parquet(ask):
+    assert ask("select interval 1 day") == [(timedelta(1),)]
+    assert ask("select interval 1 year") == [("1 year",)]
+    assert "has months" in warnings_of(ask.query)[0]

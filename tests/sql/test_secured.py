@@ -7,7 +7,7 @@ from flowlog.broker.embedded import Broker
 from flowlog.cli.main import main
 from flowlog.errors import FlowlogError
 from tests.broker.security.secured import Keys
-from tests.frames.logs import producer_of, send, wait_until
+from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until
 
 
 def test_a_user_reads_what_the_acls_allow_and_is_told_what_they_deny(tmp_path, capsys):
@@ -45,3 +45,23 @@ def test_a_user_reads_what_the_acls_allow_and_is_told_what_they_deny(tmp_path, c
             assert client.to_arrow(readable)["n"].to_pylist() == [1]
             with pytest.raises(FlowlogError, match="do not allow Read on topic 'listed'"):
                 client.to_arrow(denied)
+
+        def allow(user, operation, *topic):
+            assert (
+                run("admin", "acl", "add", "--user", user, "--operation", operation, *topic)[0] == 0
+            )
+
+        # A worker without rights for its type log only warns. `acl grant-app` has always given them.
+        worker = cluster_of(broker, **keys.client("PLAIN", "bob"))
+        allow("bob", "Read", "--topic", "open")
+        declare(worker, "open", key=fl.int64, value=dict)
+        assert "the types of shop are not published" in capsys.readouterr().err
+        assert run("admin", "acl", "grant-app", "shop", "--user", "bob")[0] == 0
+        declare(worker, "open", key=fl.int64, value=dict)
+        query = "alice", "sql", "-o", "csv", "select _key from open"
+        assert "you need Read on the topic APP-flowlog-types-changelog" in run(*query)[2]
+        allow("alice", "Describe", "--topic", "shop-flowlog-types-changelog")
+        assert "Read on topic 'shop-flowlog-types-changelog'" in run("alice", "export", "open")[2]
+        allow("alice", "Read", "--topic", "shop-flowlog-types-changelog")
+        code, out, err = run(*query)
+        assert (code, out, "types" in err) == (0, "_key\n7\n", False)

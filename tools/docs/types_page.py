@@ -17,6 +17,8 @@ from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe
 from flowlog.schema.arrow import ArrowUse, arrow_type
 from flowlog.schema.avro import avro_schema
+from flowlog.schema.declarations import for_columns
+from flowlog.schema.declared_finder import finder_for
 from flowlog.schema.json_schema import json_schema
 from flowlog.schema.model import DataType
 from flowlog.schema.sql import POSTGRES_HOLDERS, postgres_type, sqlite_type
@@ -55,6 +57,16 @@ def blocks() -> Iterator[str]:
         "The names are Arrow's. In Parquet and Iceberg, a pydantic `Decimal` with `decimal_places` has the digits that it"
         " declares, and a list or a class within a key is JSON text."
     )
+    yield "## SQL and exports"
+    yield table(
+        ("Python", "`flowlog sql` and `flowlog export`"),
+        ((name, _queried(one)) for name, one in types.items()),
+    )
+    yield (
+        "These are the [declared types](../guide/sql.md#declared-types), by Arrow's names. A decimal gets more digits"
+        " after the point if its values need them, and a `datetime` has no zone if its values have"
+        " none. A tuple is a list. A union of classes has the fields of all."
+    )
     yield "## SQL tables"
     yield table(
         ("Python", "new in PostgreSQL", "accepted in PostgreSQL", "SQLite"),
@@ -66,7 +78,8 @@ def blocks() -> Iterator[str]:
     yield (
         "A domain counts as its base type. In SQLite and Iceberg, a `timedelta` is a count of"
         " microseconds. **SQLite sorts a `Decimal` as text**, which keeps all its digits. To sort by"
-        " it, create the table yourself with a `NUMERIC` column, which takes up to 15 digits."
+        " it, declare at most 15 digits with pydantic's `max_digits`, or"
+        " create the table yourself with a `NUMERIC` column, which takes up to 15 digits."
     )
     yield "## Topic formats"
     yield table(
@@ -93,6 +106,11 @@ def _arrow(described: DataType, use: ArrowUse) -> str:
         return "JSON text"
     name = str(held)
     return code("uuid" if "uuid" in name else re.sub(r"large_|item: ", "", name))
+
+
+def _queried(described: DataType) -> str:
+    found = finder_for(for_columns(described)).data_type()
+    return "inferred" if found.kind == "null" else _arrow(found, "query")
 
 
 def _accepted(described: DataType) -> str:

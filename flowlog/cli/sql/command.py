@@ -85,7 +85,7 @@ def command(
     load_libraries("flowlog sql")
     if opens_shell:
         require("prompt_toolkit", extra="duckdb", needed_by="the shell of flowlog sql")
-    from flowlog.cli.export_files import output_file
+    from flowlog.cli.row_files import is_rewritable, output_file
     from flowlog.sql.session import Session
 
     from .printing import Printer
@@ -103,8 +103,11 @@ def command(
         statements = session.split(_standard_input() if query in (None, "-") else str(query))
         if not statements:
             raise click.UsageError("the query is empty")
-        with sigterm_as_ctrl_c(), output_file(user_path(file) if file else None) as out:
-            printer = Printer(session, out, form, keeps_formulas=keep_formulas)
+        path = user_path(file) if file else None
+        with sigterm_as_ctrl_c(), output_file(path) as out:
+            printer = Printer(
+                session, out, form, keeps_formulas=keep_formulas, can_rewrite=is_rewritable(path)
+            )
             for number, text in enumerate(statements, 1):
                 with session.query(text) as one:
                     (printer.follow if follow and number == len(statements) else printer.run)(one)
@@ -131,7 +134,7 @@ def _form(file: str | None, output: str) -> str:
 
 
 def _decoding(given: dict[str, Any]) -> Decoding:
-    from flowlog.frames.topics import TopicOptions
+    from flowlog.frames.records import TopicOptions
     from flowlog.sql.catalog import Decoding
 
     keys, values = (_formats(part, given[f"{part}_format"]) for part in ("key", "value"))

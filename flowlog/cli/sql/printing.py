@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from contextlib import AbstractContextManager, ExitStack
+from itertools import count
 from typing import IO, Final
 
 from flowlog.base.logs import escaped, say
 from flowlog.cli import options
 from flowlog.cli.progress import progress
 from flowlog.errors import FlowlogError
-from flowlog.frames.source import Watch
+from flowlog.frames.source import ColumnsChangedError, Watch
 from flowlog.sql.following import follow
 from flowlog.sql.session import Query, Result, Session
 
@@ -23,17 +24,36 @@ class Printer:
     """`form` is a key of `WRITERS`."""
 
     def __init__(
-        self, session: Session, out: IO[bytes], form: str, *, keeps_formulas: bool
+        self,
+        session: Session,
+        out: IO[bytes],
+        form: str,
+        *,
+        keeps_formulas: bool,
+        can_rewrite: bool = False,
     ) -> None:
         self.form = form
         self.row_count = 0
         """Of the last result."""
         self._session, self._out, self._keeps_formulas = session, out, keeps_formulas
         self._is_shown = out is sys.stdout.buffer and sys.stdout.isatty()
+        self._can_rewrite = can_rewrite
         self.has_written = False
 
     def run(self, query: Query) -> None:
-        """Raises as `Query.run`."""
+        """Raises as `Query.run`. In a file, a result starts again if a late record needs other columns."""
+        position, had_written = self._out.tell() if self._can_rewrite else 0, self.has_written
+        while True:
+            try:
+                return self._run(query)
+            except ColumnsChangedError as change:
+                if not self._can_rewrite:
+                    raise
+                change.learn()
+                self._out.truncate(self._out.seek(position))
+                self.has_written = had_written
+
+    def _run(self, query: Query) -> None:
         writer = self._writer()
         try:
             with ExitStack() as stack:
@@ -52,12 +72,14 @@ class Printer:
 
     def follow(self, query: Query) -> None:
         """Until Ctrl-C."""
-        writer = self._writer()
+        writer, numbers = self._writer(), count(1)
 
         def show(result: Result, is_whole: bool) -> None:
             if is_whole and self._is_shown:
                 self._out.write(_CLEAR)
-            elif is_whole and self.form != "jsonl":
+            elif is_whole and self.form == "jsonl":  # The other formats have a header.
+                self._out.write(b'{"_result":%d}\n' % next(numbers))
+            elif is_whole:
                 self._separate()
             (self._writer() if is_whole else writer).write(result)
 

@@ -12,14 +12,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from flowlog.base.logs import escaped, shortened
-from flowlog.cli.output import without_formula
+from flowlog.cli.row_files import csv_lines, write_parquet
 from flowlog.errors import FlowlogError
-from flowlog.sql.session import Cells, Result
+from flowlog.sql.result_cells import Cells
+from flowlog.sql.session import Result
 
 CELL_MAX: Final = 60
 """Characters, in a table on a terminal."""
 _MEASURED_ROWS: Final = 10_000
-_ROW_GROUP_BYTES: Final = 32 << 20
 _NUMBER: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|FLOAT|DOUBLE|DECIMAL\(.*\)")
 _NOT_FINITE: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|-?(?:NaN|Infinity)')
 """DuckDB writes these bare, which is not JSON. The group passes over a string."""
@@ -126,7 +126,7 @@ def _width(text: str) -> int:
 
 
 class CsvWriter(Writer):
-    """Null is an empty cell, and empty text is two quotes. Nested values are JSON."""
+    """Nested values are JSON."""
 
     cells = "flat"
 
@@ -137,22 +137,10 @@ class CsvWriter(Writer):
         self._add(pa.record_batch([[name] for name in names], names))
 
     def _add(self, batch: Any) -> None:
-        rows = pc.binary_join_element_wise(*map(self._cells, batch.columns), ",")
-        self._out.write("".join(f"{row}\n" for row in rows.to_pylist()).encode())
-
-    def _cells(self, texts: Any) -> Any:
-        may_run = pc.any(pc.match_substring_regex(texts, r"^[^\pL\pN]")).as_py()
-        if may_run and not self._style.keeps_formulas:
-            texts = pa.array(
-                [one and without_formula(one) for one in texts.to_pylist()], pa.string()
-            )
-        if self._style.is_shown:
-            texts = pa.array([one and escaped(one) for one in texts.to_pylist()], pa.string())
-        in_quotes = pc.binary_join_element_wise(
-            '"', pc.replace_substring(texts, '"', '""'), '"', ""
-        )
-        needs_quotes = pc.match_substring_regex(texts, '^$|[",;\t\r\n]')
-        return pc.if_else(needs_quotes, in_quotes, texts).fill_null("")
+        columns = [column.to_pylist() for column in batch.columns]
+        lines = csv_lines(columns, keeps_formulas=self._style.keeps_formulas)
+        lines = list(map(escaped, lines)) if self._style.is_shown else lines
+        self._out.write("\n".join([*lines, ""]).encode())
 
 
 class JsonLinesWriter(Writer):
@@ -200,20 +188,10 @@ class ParquetWriter(Writer):
     cells = "typed"
 
     def write(self, result: Result) -> None:
-        import pyarrow.parquet
-
         names = _unique(result.names)
-        schema = result.schema.empty_table().rename_columns(names).schema
-        batches, size_bytes = [], 0
-        with pyarrow.parquet.ParquetWriter(self._out, schema, compression="zstd") as writer:
-            for batch in result.batches():
-                batches.append(batch.rename_columns(names))
-                self.row_count += len(batch)
-                if (size_bytes := size_bytes + batch.nbytes) > _ROW_GROUP_BYTES:
-                    writer.write_table(pa.Table.from_batches(batches))
-                    batches, size_bytes = [], 0
-            if batches:
-                writer.write_table(pa.Table.from_batches(batches))
+        schema = pa.schema(zip(names, result.schema.types, strict=True))
+        batches = (batch.rename_columns(names) for batch in result.batches())
+        self.row_count = write_parquet(self._out, schema, batches)
 
 
 WRITERS: Final[dict[str, type[Writer]]] = {

@@ -29,7 +29,7 @@ from flowlog.registry.errors import InvalidSchemaError, RegistryError
 from flowlog.registry.json_text import as_json
 from flowlog.registry.schemas import Resolved
 from flowlog.schema.model import DataType
-from flowlog.schema.protobuf import type_of_message
+from flowlog.schema.protobuf import message_to_json, type_of_message
 
 from .protobuf_changes import file_problems
 from .protobuf_text import proto_text
@@ -147,14 +147,7 @@ class Parsed:
 
 
 def message_json(message: Any) -> bytes:
-    """Protobuf's JSON form, with the names of the .proto file, and with fields that are 0 or empty."""
-    fields = json_format.MessageToDict(
-        message,
-        preserving_proto_field_name=True,
-        always_print_fields_with_no_presence=True,
-        descriptor_pool=message.DESCRIPTOR.file.pool,
-    )
-    return as_json(fields)
+    return as_json(message_to_json(message))
 
 
 def indexes_of(descriptor: Any) -> bytes:

@@ -26,6 +26,7 @@ from .new_failures import prepare_failure_topic
 from .start_checks import check_partition_counts
 from .starting import check_start
 from .topics import prepare_topics
+from .type_log import publish_types
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
@@ -66,6 +67,7 @@ class AppTopics:
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched
         definition = define(topology, self.ids)
         record_definition(admin, topology.app, definition, inventory.definitions)
+        publish_types(admin, topology)
         self.definition_id = definition.id
         self._definitions: dict[str, Definition | None] = {
             one.id: one for one in (*inventory.definitions, definition)

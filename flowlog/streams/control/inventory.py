@@ -26,6 +26,7 @@ from flowlog.streams.topology.names import (
     CRON_SUFFIX,
     DEFINITION_SUFFIX,
     FAILURES_SUFFIX,
+    TYPES_SUFFIX,
     changelog_topic,
     cron_topic,
     definition_topic,
@@ -192,7 +193,9 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
     counts = admin.partition_counts()
     named = _named(app, positions.values())
     similar = {
-        name for name in counts if kind_of(app, name) and not name.endswith(_OF_EVERY_APP)
+        name
+        for name in counts
+        if kind_of(app, name) and not name.endswith((*_OF_EVERY_APP, TYPES_SUFFIX))
     } - named
     found = named | similar
     used = found if topology is None else {topic.name for topic in topology.internal_topics}

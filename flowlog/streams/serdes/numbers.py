@@ -55,11 +55,9 @@ def keep_not_finite(plain: Any, encoded: bytes) -> bytes:
     return encoded
 
 
-def json_decoder(
-    value_type: Any, *, has_decimals: bool = False, dec_hook: Any = None
-) -> Callable[[bytes], Any]:
+def json_decoder(value_type: Any, *, has_decimals: bool = False) -> Callable[[bytes], Any]:
     """Like `msgspec.json.Decoder(value_type).decode`; it also skips a byte order mark."""
-    strict = msgspec.json.Decoder(value_type, dec_hook=dec_hook).decode
+    strict = msgspec.json.Decoder(value_type).decode
 
     def decode(data: bytes) -> Any:
         try:
@@ -73,7 +71,7 @@ def json_decoder(
         if has_decimals:
             finite = _NOT_FINITE_TEXT.sub(lambda found: found[1] or b"1", data)
             plain = _with_decimals(plain, msgspec.to_builtins(strict(finite), str_keys=True))
-        return msgspec.convert(plain, value_type, str_keys=True, dec_hook=dec_hook)
+        return msgspec.convert(plain, value_type, str_keys=True)
 
     vars(decode)["strict"] = strict  # See `typed_json.strict_form`.
     return decode

@@ -6,7 +6,7 @@ A serde is two functions and a name; serdes with the same name are equal.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, Literal, TypeVar
 
@@ -48,6 +48,8 @@ class Serde(Generic[T]):
     """For queries, if the type is one that msgspec cannot write."""
     schema_type: Callable[[], DataType] | None = None
     """Gives the type of the format's own schema, which may say more than `type`."""
+    options: Mapping[str, Any] | None = None
+    """Those of its format that a reader without this serde needs."""
 
     def data_type(self) -> DataType:
         """All that is declared about the values."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
-from dataclasses import is_dataclass
+from dataclasses import is_dataclass, replace
 from functools import reduce
 from operator import or_
 from typing import Any, Final
@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.schema.model import DataType, union_of
 
 from .round_trip import with_round_trips
 from .serde import Serde
@@ -64,7 +65,19 @@ class Tagged:
     def serde(self) -> Serde[Any]:
         """Its type is the union of the classes so far; its functions know later ones too."""
         union = reduce(or_, self._by_class) if self._by_class else Any
-        return Serde(f"{self._what}s of {self._owner}", union, self.encode, self.decode, "json")
+        return Serde(
+            f"{self._what}s of {self._owner}",
+            union,
+            self.encode,
+            self.decode,
+            "json",
+            schema_type=self._data_type,
+        )
+
+    def _data_type(self) -> DataType:
+        return union_of(
+            replace(one.data_type(), tag=(TAG, tag.decode())) for tag, one in self._by_tag.items()
+        )
 
     def encode(self, value: Any) -> bytes:
         """Raises TypeError for another class, and NotStorableError for a value that would change."""

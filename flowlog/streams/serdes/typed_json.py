@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.schema.class_fields import writes_aliases
-from flowlog.schema.model import DataType
 
 from .serde import Serde
 
@@ -65,15 +64,6 @@ def json_serde(value_type: Any) -> Serde[Any]:
         needs_check=True,
         is_immutable=_is_immutable(value_type),
     )
-
-
-def described_decoder(described: DataType) -> Callable[[bytes], Any]:
-    """Reads the JSON of a type without its classes; see `stand_ins`."""
-    from flowlog.schema.stand_ins import annotation_of, read_spelled
-
-    from .numbers import json_decoder
-
-    return json_decoder(annotation_of(described), dec_hook=read_spelled)
 
 
 def strict_form(decode: Callable[[bytes], Any]) -> Callable[[bytes], Any]:

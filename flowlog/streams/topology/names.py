@@ -14,6 +14,8 @@ RESET_SUFFIX: Final = ".flowlog-reset"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
 FAILURES_SUFFIX: Final = "-flowlog-failures-changelog"
+TYPES_SUFFIX: Final = "-flowlog-types-changelog"
+LOADED_TYPES_TOPIC: Final = f"__produce{TYPES_SUFFIX}"
 _LEGAL: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _VERSIONED: Final = re.compile(r"(?P<name>.+)\.v(?P<version>[1-9][0-9]*)")
 
@@ -66,6 +68,11 @@ def definition_topic(app: str) -> str:
 def failure_topic(app: str) -> str:
     """Where a version notes the failures that leave no dead letter; see `stored.failures`."""
     return app + FAILURES_SUFFIX
+
+
+def types_topic(app: str) -> str:
+    """The log of the types that an app has published. All versions share it, and a reset keeps it."""
+    return name_and_version(app)[0] + TYPES_SUFFIX
 
 
 def reset_topic(app: str) -> str:

@@ -12,6 +12,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connection.sending import encode_checked
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
+from flowlog.streams.control.type_log import SourceTypePublisher
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.records import UNSET, Rec, Tombstone
@@ -98,8 +99,10 @@ class _SourceWriter:
             serde=source.topic.value_serde,
             serve=endpoint.serve,
         )
+        types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:
             for chunk in chunks:
+                types.maybe_publish(has_records=bool(chunk.records))
                 self._send(chunk)
                 is_old = self._turn.clock.monotonic_s() - (self._opened_s or inf) > BACKLOG_COMMIT_S
                 if is_old or not chunk.has_more:

@@ -1,6 +1,6 @@
 """A worker's HTTP API: tables, topology, tasks, metrics and health.
 
-    GET /v1/tables                  the tables, and which partitions are here
+    GET /v1/tables                  the tables, and which partitions are here; `types=true` adds their types
     GET /v1/tables/{table}          the rows of a table, from all workers
     GET /v1/tables/{table}/{key}    a key's value, or its windows
     GET /v1/tables/{table}/changes  server-sent events, given `snapshot=` or `Accept: text/event-stream`
@@ -79,6 +79,7 @@ from flowlog.streams.queries.texts import key_field, key_from_text, time_span, v
 from flowlog.streams.runtime.results.counters import Outcome, TaskCounts
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import describe_job
+from flowlog.streams.serdes.published import PartType
 from flowlog.streams.topology.describe import describe
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology
@@ -155,7 +156,8 @@ class _Routes:
         self._client_threads = _Threads(CLIENT_THREADS)
         self._workers = _Threads(WORKERS)
 
-    def list_tables(self, _request: Request) -> Response:
+    def list_tables(self, request: Request) -> Response:
+        has_types = request.query_params.get("types") == "true"
         rows = [
             {
                 "name": node.name,
@@ -164,6 +166,7 @@ class _Routes:
                 "value": node.result_serde.name,
                 "partitions": self._partitions_here(sub_topology),
                 "partition_count": self._worker.partition_count(sub_topology),
+                **(_types_of(node) if has_types else {}),
             }
             for sub_topology, node in self._worker.topology.tables()
         ]
@@ -424,6 +427,11 @@ def _caveats(node: StoreNode, found: Rows, parameters: _Parameters) -> dict[str,
         return {"warnings": parameters.warnings} if parameters.warnings else {}
     warnings = [*parameters.warnings, incomplete_text(node.name, since_ms)]
     return {"complete_since": since_ms, "warnings": warnings}
+
+
+def _types_of(node: StoreNode) -> dict[str, Any]:
+    serdes = {"key_type": node.state_key_serde, "value_type": node.result_serde}
+    return {name: PartType.of(serde).to_json() for name, serde in serdes.items()}
 
 
 def _row_fields(node: StoreNode, row: Row) -> dict[str, Any]:

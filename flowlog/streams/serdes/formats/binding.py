@@ -55,11 +55,12 @@ def topic_format(
     inside: Serde[Any] | None = None,
     *,
     schema_type: Callable[[], DataType] | None = None,
+    options: dict[str, Any] | None = None,
 ) -> TopicFormat[Any]:
     """Raises ConfigError if `inside` is not given and the type has no plain serde."""
     inside = inside or serde_for(kind)
     own = {one.name: getattr(inside, one.name) for one in fields(Serde)}
-    own["schema_type"] = schema_type
+    own |= {"schema_type": schema_type, "options": options}
     return TopicFormat(**own, title=title, inside=inside, codec=codec)
 
 
@@ -120,6 +121,7 @@ def _converted(
         needs_check=plain.needs_check,
         is_immutable=plain.is_immutable,
         schema_type=given.schema_type,
+        options=given.options,
         plain=plain,
         to_plain=to_plain if rewrites else None,
         in_table=in_table,

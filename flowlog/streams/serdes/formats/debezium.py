@@ -29,7 +29,7 @@ AvroReader = Callable[[bytes], tuple[Any, Schemas]]
 
 SCHEMAS_MAX: Final = 100
 
-_OWN_EVENT: Final = b'{"op":"c","source":{"connector":"flowlog"},"before":null,"after":'
+OWN_EVENT: Final = b'{"op":"c","source":{"connector":"flowlog"},"before":null,"after":'
 """What flowlog writes. The row follows as plain JSON."""
 _parts: Final = partial(msgspec.json.decode, type=dict[str, msgspec.Raw])
 _key_json: Final = msgspec.json.Encoder(decimal_format="number").encode
@@ -43,8 +43,8 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
     takes_all = not kinds or getattr(kind, "model_config", {}).get("extra") == "allow"
 
     def decode(data: bytes) -> Any:
-        if data.startswith(_OWN_EVENT):
-            return plain.decode(data[len(_OWN_EVENT) : -1])
+        if data.startswith(OWN_EVENT):
+            return plain.decode(data[len(OWN_EVENT) : -1])
         event, schemas = read(data)
         if event is None or event.get("op") == "d":
             return None
@@ -62,7 +62,7 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
             }
         )
 
-    return Codec(lambda row: _OWN_EVENT + plain.encode(row) + b"}", decode, has_deletes=True)
+    return Codec(lambda row: OWN_EVENT + plain.encode(row) + b"}", decode, has_deletes=True)
 
 
 def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -> Codec:

@@ -165,7 +165,9 @@ def debezium(
         )
     _check_names(kind, read_fields(describe(kind)), scale=scale, time_unit=time_unit)
     columns = _columns(scale, time_unit, decimal_mode)
-    return topic_format("debezium", kind, partial(row_codec, kind, columns))
+    return topic_format(
+        "debezium", kind, partial(row_codec, kind, columns), options=_options(columns)
+    )
 
 
 def debezium_key(
@@ -190,7 +192,9 @@ def debezium_key(
         )
     _check_names(kind, names, scale=scale, time_unit=time_unit)
     columns = _columns(scale, time_unit, decimal_mode)
-    return topic_format("debezium", kind, partial(key_codec, names, kind, columns))
+    return topic_format(
+        "debezium", kind, partial(key_codec, names, kind, columns), options=_options(columns)
+    )
 
 
 def _field_names(record: DataType) -> set[str]:
@@ -215,6 +219,10 @@ def _columns(scale: Scale | None, time_unit: Any, decimal_mode: Any) -> Columns:
     if decimal_mode not in ("precise", "string"):
         raise ConfigError(f"decimal_mode={decimal_mode!r}", hint='"precise" or "string"')
     return Columns(scale, time_unit, decimal_mode)
+
+
+def _options(columns: Columns) -> dict[str, Any]:
+    return {n: dict(one) if isinstance(one, Mapping) else one for n, one in vars(columns).items()}
 
 
 def _text(schema: str | Mapping[str, Any] | None) -> str | None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from flowlog.schema.model import DataField, DataType
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.decider import SNAPSHOTS, Decider, Model, Outlet
 from flowlog.streams.operators.state_maps import StateMaps
@@ -69,7 +70,12 @@ class DeciderNode(UserStateNode):
             assert match is not None, "see `result_of`"
             return int(match[1]), decode_state(match[2])
 
-        return replace(self.state_serde, name=f"rows of {self.name}", type=Any, decode=decode)
+        def row_type() -> DataType:
+            state = DataField("state", self.state_serde.data_type())
+            return DataType("record", fields=(DataField("version", DataType("int")), state))
+
+        name = f"rows of {self.name}"
+        return replace(self.state_serde, name=name, type=Any, decode=decode, schema_type=row_type)
 
     def result_of(self, state: bytes) -> bytes:
         snapshot = SNAPSHOTS.decode(state)

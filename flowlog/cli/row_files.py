@@ -1,0 +1,104 @@
+"""Writes the CSV and Parquet of `export` and `sql`, to a file that appears whole or not at all."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import IO, Any, Final
+from uuid import uuid4
+
+from .output import without_formula
+
+ROW_GROUP_BYTES: Final = 32 << 20
+_MAY_RUN: Final = re.compile(r"\0(?:[\s=+@]|-(?![0-9]+(?:\.[0-9]+)?\0))")
+_SPECIAL: Final = '",;\t\r\n'
+_NEEDS_QUOTES: Final = re.compile(f"[{_SPECIAL}]")
+
+Texts = Sequence[str | None]
+
+
+@contextmanager
+def output_file(path: Path | None) -> Iterator[IO[bytes]]:
+    """Standard output for None. A name that ends in .gz is compressed."""
+    if path is None:
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+        return
+    with ExitStack() as stack:
+        is_device = path.exists() and not path.is_file()
+        file: Any = stack.enter_context(path.open("wb") if is_device else _atomic(path.resolve()))
+        if path.suffix.lower() == ".gz":
+            packed: Any = stack.enter_context(gzip.GzipFile("", "wb", 6, file))
+            file = stack.enter_context(io.BufferedWriter(packed))
+        yield file
+
+
+def is_rewritable(path: Path | None) -> bool:
+    """Whether its `output_file` can be truncated and written again."""
+    return (
+        path is not None and path.suffix.lower() != ".gz" and (path.is_file() or not path.exists())
+    )
+
+
+@contextmanager
+def _atomic(path: Path) -> Iterator[IO[bytes]]:
+    draft = path.with_name(f".flowlog-export-{uuid4().hex[:8]}.tmp")
+    try:
+        file = draft.open("xb")
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from None
+    try:
+        with file:
+            with suppress(FileNotFoundError):
+                draft.chmod(path.stat().st_mode)
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def csv_lines(columns: Sequence[Texts], *, keeps_formulas: bool) -> list[str]:
+    """Without their ends. Null is an empty cell, and empty text is two quotes."""
+    return list(
+        map(",".join, zip(*(_csv_cells(one, keeps_formulas) for one in columns), strict=True))
+    )
+
+
+def _csv_cells(texts: Texts, keeps_formulas: bool) -> list[str]:
+    given, present = texts, list(filter(None, texts))
+    whole = "\0".join(["", *present, ""])
+    has_nul = whole.count("\0") > len(present) + 1
+    if not keeps_formulas and (has_nul or _MAY_RUN.search(whole)):
+        texts = [one and without_formula(one) for one in texts]
+    if any(one in whole for one in _SPECIAL):
+        needs_quotes = _NEEDS_QUOTES.search
+        texts = ['"' + t.replace('"', '""') + '"' if t and needs_quotes(t) else t for t in texts]
+    elif len(present) == len(texts) and texts is given:
+        return present
+    return ["" if one is None else one or '""' for one in texts]
+
+
+def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> int:
+    """Returns the number of rows. It needs pyarrow."""
+    import pyarrow.parquet
+
+    group, size_bytes, count = [], 0, 0
+    schema = pyarrow.schema(one.remove_metadata() for one in schema)
+    with pyarrow.parquet.ParquetWriter(file, schema, compression="zstd") as writer:
+        for batch in batches:
+            group.append(batch)
+            count += len(batch)
+            if (size_bytes := size_bytes + batch.nbytes) > ROW_GROUP_BYTES:
+                writer.write_table(pyarrow.Table.from_batches(group))
+                group, size_bytes = [], 0
+        if group:
+            writer.write_table(pyarrow.Table.from_batches(group))
+    return count

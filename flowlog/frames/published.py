@@ -1,0 +1,159 @@
+"""The types that apps have published for a topic or a table, as a reader uses them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any, Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import NOT_ALLOWED
+from flowlog.client.topics import describe_topics, ids_differ
+from flowlog.errors import FlowlogError
+from flowlog.schema.declarations import combined, for_columns
+from flowlog.streams.serdes.published import UNDECLARED, PartType
+from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, TYPES_SUFFIX
+
+from .caveats import Caveat
+
+_THREADS: Final = 8
+_OPAQUE: Final = ("", "other", "serde")
+"""Only the app's code can decode these formats."""
+
+
+@dataclass(slots=True)
+class SourceTypes:
+    """The types are results of `for_columns`. `warnings` say which declarations could not be used."""
+
+    key: PartType = UNDECLARED
+    value: PartType = UNDECLARED
+    caveats: list[Caveat] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+class PublishedTypes:
+    """Reads the type logs of all apps once, when it is first asked."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def of_topic(self, topic: str) -> SourceTypes:
+        """Raises ClientError if the cluster does not respond. A log that cannot be read is a warning."""
+        found, declared, unread = SourceTypes(), [], {}
+        for name, entries in self._logs.items():
+            if isinstance(entries, FlowlogError):
+                unread[name] = entries
+                continue
+            app = (
+                "flowlog produce" if name == LOADED_TYPES_TOPIC else name.removesuffix(TYPES_SUFFIX)
+            )
+            for entry in (one for one in entries if one.topic == topic):
+                try:
+                    self._check_id(topic, entry.topic_id)
+                    declared.append((app, *map(PartType.from_json, (entry.key, entry.value))))
+                except (ValueError, FlowlogError) as error:
+                    found.warnings.append(
+                        f"the types that {app} published for {topic} are not used: {error}"
+                    )
+        if declared:
+            apps, keys, values = zip(*declared, strict=True)
+            found.key = _agreed(apps, keys, "_key", found.caveats)
+            found.value = _agreed(apps, values, None, found.caveats)
+        elif not unread and self._may_be_hidden:
+            found.warnings.append(
+                f"the types of {topic} are inferred; if an app declares them, you need Read on"
+                f" the topic APP{TYPES_SUFFIX}"
+            )
+        if problems := [
+            str(one) for one in unread.values() if not declared or one.code != NOT_ALLOWED
+        ]:
+            found.warnings.append(
+                f"types that an app declares for {topic} may be missing: {'; '.join(problems[:3])}"
+            )
+        return found
+
+    def _check_id(self, topic: str, topic_id: str) -> None:
+        for now in describe_topics(self._cluster, [topic]).values():
+            if ids_differ(now.topic_id, topic_id):
+                raise ValueError("the topic was deleted and created again since")
+
+    @cached_property
+    def _logs(self) -> dict[str, Any]:
+        """The entries of each log, or its error."""
+        names = sorted(one for one in self._cluster.topic_names() if one.endswith(TYPES_SUFFIX))
+        if not names:
+            return {}
+        from flowlog.streams.control.type_log import TypeLog
+        from flowlog.streams.transports.direct.transport import admin_of
+
+        def read(name: str) -> Any:
+            try:
+                return list(TypeLog(admin_of(self._cluster), name).read().current.values())
+            except FlowlogError as error:
+                return error
+
+        pool = ThreadPoolExecutor(_THREADS, "flowlog-types")
+        try:
+            return dict(zip(names, pool.map(read, names), strict=True))
+        finally:
+            pool.shutdown(wait=False, cancel_futures=True)
+
+    @cached_property
+    def _may_be_hidden(self) -> bool:
+        """ACLs filter the list of topics, unless the user may describe every name."""
+        try:
+            self._cluster.refuse_hidden([f"APP{TYPES_SUFFIX}"])
+        except FlowlogError as error:
+            if error.code != NOT_ALLOWED:
+                raise
+            return True
+        return False
+
+
+def _agreed(
+    apps: Sequence[str], parts: Sequence[PartType], column: str | None, caveats: list[Caveat]
+) -> PartType:
+    """An app that reads plain bytes or text says nothing against another's type."""
+    for vague in ("bytes", "str"), ("bytes",), ():
+        if said := [
+            pair
+            for pair in zip(apps, parts, strict=True)
+            if pair[1].format not in (*_OPAQUE, *vague)
+        ]:
+            break
+    else:
+        return UNDECLARED
+    described, paths = combined([for_columns(one.type) for _, one in said])
+    formats = {one.format for _, one in said}
+    if column and len(formats) > 1:
+        paths = [()]
+    if len(names := dict.fromkeys(app for app, _ in said)) > 1:
+        problem = f"is declared in different ways by {' and '.join(names)}"
+        caveats += [
+            Caveat((column, *path) if column else path or ("value",), problem) for path in paths
+        ]
+    if column and len(formats) > 1:
+        return UNDECLARED
+    if "debezium" in formats:  # Its type is that of the rows, and the others' that of the events.
+        said = [pair for pair in said if pair[1].format == "debezium"]
+        described = combined([for_columns(one.type) for _, one in said])[0]
+    return replace(said[0][1], type=described)
+
+
+def table_types(listed: Mapping[str, Any]) -> SourceTypes:
+    """From a table's entry in a worker's list. The worker sends keys as text, and values as JSON."""
+    try:
+        key, value = (PartType.from_json(listed[f"{part}_type"]) for part in ("key", "value"))
+    except (KeyError, ValueError, FlowlogError):
+        return SourceTypes(
+            warnings=["the worker is of another release, so the table's types are inferred"]
+        )
+    found = SourceTypes()
+    if key.format in ("json", "text", "int", "float", "int32", "int64", "float64"):
+        described = for_columns(key.type)
+        found.key = PartType("json" if described.items or described.fields else "text", described)
+    if value.format != "bytes":
+        found.value = PartType("json", for_columns(value.type))
+    return found

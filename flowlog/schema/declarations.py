@@ -1,0 +1,106 @@
+"""What declared types say about the columns of SQL and of exports.
+
+In the types here, the kind "null" means that nothing is declared, so the values decide.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from .model import DECIMAL_PRECISION, NULL, SCALAR_CLASSES, DataField, DataType, Kind
+
+_PREFERRED: Final[Sequence[set[Kind]]] = (
+    {"decimal", "datetime", "time", "duration", "uuid", "bytes"},
+    {"float", "date"},
+    {"int"},
+)
+"""A kind also reads the stored values of some later kinds, or says more about them than text does."""
+
+
+def for_columns(described: DataType) -> DataType:
+    """The type with only scalars, lists, maps and records, whose fields have their stored names."""
+    parts = [for_columns(one) for one in described.items]
+    match described.kind:
+        case "record" if described.form == "root":
+            return for_columns(described.fields[0].type)
+        case "record":
+            return _record(described)
+        case "list" | "set":
+            return DataType("list", items=(parts[0],))
+        case "tuple" if len(set(parts)) == 1:
+            return DataType("list", items=(parts[0],))
+        case "map" if parts[0].kind in SCALAR_CLASSES and parts[1].kind != "null":
+            return DataType("map", items=tuple(parts))
+        case "union":
+            return combined(parts, are_alternatives=True)[0]
+        case "decimal":
+            precision, scale = described.precision or DECIMAL_PRECISION, described.scale
+            fits = scale is not None and 0 <= scale <= precision <= DECIMAL_PRECISION
+            return (
+                DataType("decimal", precision=precision, scale=scale)
+                if fits
+                else DataType("decimal")
+            )
+        case "int" if described.is_unsigned and described.bits == 64:
+            return DataType("int", bits=64, is_unsigned=True)
+        case kind if kind in SCALAR_CLASSES:
+            return DataType(kind, has_zone=described.has_zone, spelling=described.spelling)
+    return NULL
+
+
+def _record(record: DataType) -> DataType:
+    omits = record.omits_defaults
+    fields = [
+        DataField(one.stored_name, for_columns(one.type), default=one.default if omits else None)
+        for one in record.fields
+    ]
+    if record.tag:
+        name, tag = record.tag
+        fields.insert(0, DataField(name, DataType("text" if isinstance(tag, str) else "int")))
+    return DataType("record", fields=tuple(fields), form=record.form, omits_defaults=omits)
+
+
+def combined(
+    types: Sequence[DataType], *, are_alternatives: bool = False
+) -> tuple[DataType, list[tuple[str, ...]]]:
+    """One type for several results of `for_columns`, and the paths of the fields on which they differ.
+
+    A record has the fields of all.
+
+    Args:
+        are_alternatives: each type describes other values, as in a union, and not the same ones.
+    """
+    types = list(dict.fromkeys(one for one in types if are_alternatives or one.kind != "null"))
+    if len(types) < 2:
+        return next(iter(types), NULL), []
+    kinds = {one.kind for one in types}
+    if len(kinds) > 1:
+        best = next((found for group in _PREFERRED if (found := group & kinds)), kinds)
+        if len(best) > 1 or (are_alternatives and not kinds <= {"int", "float", "decimal"}):
+            return NULL, [()]
+        return combined([one for one in types if one.kind in best])[0], [()]
+    first = types[0]
+    shapes = {(one.form, *(field.name for field in one.fields)) for one in types}
+    if len(shapes) > 1 and any(one.form == "array" for one in types):
+        return NULL, [()]
+    if first.kind == "bytes":  # Their spellings differ.
+        return NULL if are_alternatives else first, [()]
+    items, fields, paths = [], [], []
+    for parts in zip(*(one.items for one in types), strict=True):
+        item, inner = combined(parts, are_alternatives=are_alternatives)
+        items.append(item)
+        paths += inner
+    by_name: dict[str, list[DataField]] = {}
+    for field in (field for one in types for field in one.fields):
+        by_name.setdefault(field.name, []).append(field)
+    for name, same in by_name.items():
+        own, inner = combined([one.type for one in same], are_alternatives=are_alternatives)
+        defaults = {one.default for one in same if one.default or are_alternatives}
+        is_sure = len(defaults) == 1 and (len(same) == len(types) or not are_alternatives)
+        fields.append(DataField(name, own, default=defaults.pop() if is_sure else None))
+        paths += [(name, *path) for path in inner]
+    detailed = max(types, key=lambda one: (one.scale or 0, one.precision or 0, one.is_unsigned))
+    omits = any(one.default for one in fields)
+    return replace(detailed, items=tuple(items), fields=tuple(fields), omits_defaults=omits), paths

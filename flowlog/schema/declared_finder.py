@@ -1,0 +1,130 @@
+"""The type of values that have a declaration, which may be incomplete or newer than they are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from .inference import Doubt, FieldPath, TypeFinder
+from .model import ANY_JSON, DECIMAL_PRECISION, SCALAR_CLASSES, DataType
+from .value_reading import MISFITS, as_object, digits_of, read_scalar
+
+LEAST_SCALE: Final = 2
+"""Of a decimal that declares none. With 18, the product of two prices would overflow in SQL."""
+
+
+def finder_for(declared: DataType, depth: int = 1) -> TypeFinder:
+    """For a result of `declarations.for_columns`."""
+    if declared.kind == "null":
+        return TypeFinder(depth=depth)
+    if declared.kind in SCALAR_CLASSES:
+        return _ScalarFinder(declared, depth)
+    return (_MapFinder if declared.kind == "map" else _NestedFinder)(declared, depth)
+
+
+class _ScalarFinder(TypeFinder):
+    """The declared type holds until a value does not fit it. Then the type is inferred."""
+
+    def __init__(self, declared: DataType, depth: int) -> None:
+        super().__init__(depth=depth)
+        self._declared = declared
+        self._open = replace(declared, precision=None, scale=None, has_zone=None)
+        self._misfit: tuple[Any, Any] | None = None
+        self._zones: set[bool] = set()
+        self._digits = 0, declared.scale or 0
+        self.is_text_for_good = declared.kind == "text"
+
+    def add(self, value: Any, place: Any = None) -> None:
+        super().add(value, place)
+        if value is None or self._misfit:
+            return
+        try:
+            typed = read_scalar(self._open, value)
+        except MISFITS:
+            self._misfit = value, place
+            return
+        if self._open.kind == "datetime":
+            self._zones.add(typed.tzinfo is not None)
+        elif self._open.kind == "decimal":
+            whole, places = digits_of(typed)
+            self._digits = max(whole, self._digits[0]), max(places, self._digits[1])
+            if sum(self._digits) > DECIMAL_PRECISION:
+                self._misfit = value, place
+
+    def data_type(self) -> DataType:
+        if self._misfit:
+            return super().data_type()
+        declared, (whole, scale) = self._declared, self._digits
+        if declared.kind == "datetime":
+            zones = self._zones or {declared.has_zone is not False}
+            return replace(declared, has_zone=min(zones) if len(zones) == 1 else None)
+        if declared.kind != "decimal":
+            return declared
+        if declared.scale is None:
+            scale = max(scale, min(LEAST_SCALE, DECIMAL_PRECISION - whole))
+        elif scale == declared.scale and whole + scale <= (declared.precision or 0):
+            return declared
+        return replace(declared, precision=DECIMAL_PRECISION, scale=scale)
+
+    def own_doubt(self, path: FieldPath) -> Doubt | None:
+        if not self._misfit:
+            return None
+        kind = self._declared.kind
+        looks_like = "number" if kind in ("int", "float") else kind
+        reason = f"does not fit a column of the declared type {kind}"
+        return Doubt(path, *self._misfit, reason, looks_like)
+
+
+class _NestedFinder(TypeFinder):
+    """A list or a record. Fields that are not declared are inferred."""
+
+    def __init__(self, declared: DataType, depth: int) -> None:
+        super().__init__(depth=depth)
+        self._declared = declared
+        self.fields = {one.name: finder_for(one.type, depth + 1) for one in declared.fields}
+        self.item = finder_for(declared.items[0], depth + 1) if declared.items else None
+        super().add([] if self.item else {})
+
+    def add(self, value: Any, place: Any = None) -> None:
+        super().add(as_object(self._declared, value), place)
+
+    def data_type(self) -> DataType:
+        if (found := super().data_type()).kind != "record":
+            return found
+        defaults = {one.name: one.default for one in self._declared.fields}
+        fields = tuple(replace(one, default=defaults.get(one.name)) for one in found.fields)
+        return replace(self._declared, fields=fields)
+
+
+class _MapFinder(TypeFinder):
+    def __init__(self, declared: DataType, depth: int) -> None:
+        super().__init__(depth=depth)
+        self._declared = declared
+        self._keys, self._values = (finder_for(one, depth + 1) for one in declared.items)
+        self._misfit: tuple[Any, Any] | None = None
+
+    def add(self, value: Any, place: Any = None) -> None:
+        entries = as_object(self._declared, value)
+        if type(entries) is dict and None not in entries:
+            for key, one in entries.items():
+                self._keys.add(key, place)
+                self._values.add(one, place)
+        elif value is not None:
+            self._misfit = self._misfit or (value, place)
+
+    def data_type(self) -> DataType:
+        items = self._keys.data_type(), self._values.data_type()
+        return ANY_JSON if self._misfit else replace(self._declared, items=items)
+
+    def leaves(self, *path: str | None) -> Iterator[tuple[FieldPath, TypeFinder]]:
+        if self._misfit:
+            yield path, self
+        else:
+            yield from self._keys.leaves(*path, None)
+            yield from self._values.leaves(*path, None)
+
+    def own_doubt(self, path: FieldPath) -> Doubt | None:
+        return (
+            Doubt(path, *self._misfit, "is not the declared map", "map") if self._misfit else None
+        )

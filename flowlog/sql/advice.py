@@ -1,0 +1,85 @@
+"""What a statement's author is told about columns that may not behave as expected."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from flowlog.frames.caveats import Caveat
+from flowlog.frames.source import Source
+
+from .catalog import Place, as_typed
+from .needs import Needs, Node, nodes
+
+_CASTS: Final = {
+    "number": "double",
+    "decimal": "decimal(38, 9)",
+    "bool": "boolean",
+    "datetime": "timestamptz",
+    **{name: name for name in ("date", "time", "uuid")},
+}
+
+
+def type_warnings(sources: Mapping[Place, Source], needs: Needs) -> list[str]:
+    """For the columns that a statement has read; or for all, if that is not known."""
+    warnings = []
+    for (app, name), source in sources.items():
+        scans = needs.scans.get((app.lower(), name.lower()))
+        warnings += [
+            _advice(source, one)
+            for one in source.caveats()
+            if not scans or any(one.path[0] in scan.columns for scan in scans)
+        ]
+    return warnings
+
+
+def type_hint(sources: Mapping[Place, Source], text: str) -> str:
+    """For an error about types, in a statement that names a field with a caveat."""
+    return "; ".join(
+        _advice(source, one)
+        for source in sources.values()
+        for one in source.caveats()
+        if mentions(text, [*filter(None, one.path)][-1])
+    )
+
+
+def mentions(text: str, name: str) -> bool:
+    return re.search(rf"(?i)(?<!\w){re.escape(name)}(?!\w)", text) is not None
+
+
+def _advice(source: Source, caveat: Caveat) -> str:
+    name = "".join("[1]" if one is None else f".{as_typed(one)}" for one in caveat.path)[1:]
+    start = f"{name} of {source.name} {caveat.problem}, so it is"
+    if caveat.kind == "json":
+        return f"{start} JSON; write ({name}->>'$') to compare or group its values as text"
+    if caveat.kind != "text":
+        return caveat.text(source.name)
+    start += " VARCHAR and compares as text"
+    if caveat.looks_like == "date format":
+        return f"{start}; give its format, as in strptime({name}, '%m/%d/%Y')"
+    if not (cast := _CASTS.get(caveat.looks_like)):
+        return start
+    also = " or as bigint" if cast == "double" else ""
+    return f"{start}; write try_cast({name} as {cast}){also}, which is NULL for a value that does not fit"
+
+
+def whole_row_warnings(tree: Node, needs: Needs) -> list[str]:
+    """For a statement that compares all columns, and so also the records' own."""
+    scans = [one for some in needs.scans.values() for one in some]
+    count = sum(not one.columns.isdisjoint(("_offset", "_timestamp")) for one in scans)
+    own = "also compares _offset, _timestamp and the other columns of the record"
+    warnings = []
+    for node in nodes(tree) if count else ():
+        if node.get("ref_type") == "NATURAL" and count > 1:
+            warnings.append(f"NATURAL JOIN {own}; name the columns with JOIN ... USING (...)")
+        word = node.get("setop_type", "DISTINCT").partition("_")[0]
+        selects: list[Node] = []
+        if word != "DISTINCT" and not (word == "UNION" and node["setop_all"]):
+            selects = node.get("children") or [node["left"], node["right"]]
+        elif any(one.get("distinct_on_targets") == [] for one in node.get("modifiers", ())):
+            selects = [node]
+        columns = [column for one in selects for column in one.get("select_list", ())]
+        if any(one["class"] == "STAR" and not one["expr"] for one in columns):
+            warnings.append(f"{word} with * {own}; for the fields alone, select columns('^[^_]')")
+    return warnings

@@ -1,0 +1,351 @@
+"""The types that apps publish, in SQL, exports and the console."""
+
+import json
+from dataclasses import make_dataclass
+from datetime import date, timedelta
+from decimal import Decimal
+from uuid import UUID, uuid4
+
+import msgspec
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import flowlog as fl
+from flowlog.client.records import ReceivedRecord
+from flowlog.client.topics import NewTopic, create_topic, delete_topic
+from flowlog.console.decoding import DeclaredFormats, Decoder
+from flowlog.frames import records
+from flowlog.sql import session
+from flowlog.sql.locked import run_locked
+from flowlog.streams.control.type_log import TypeEntry, TypeLog
+from flowlog.streams.records import Windowed
+from flowlog.streams.topology.names import types_topic
+from flowlog.streams.transports.direct.transport import admin_of
+from tests.cli.conftest import _as_if_alone, ask, flowlog_broker, run
+from tests.e2e.worker_process import WorkerProcess
+from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until, write
+from tests.registry.serving import serving
+
+__all__ = ["_as_if_alone", "ask", "flowlog_broker", "run"]
+
+TOTALS = [{"total": one} for one in ("9.50", "25.00", "101.00")]
+Sale = make_dataclass("Sale", [("total", Decimal)])
+
+
+@pytest.fixture
+def cluster(flowlog_broker):
+    return cluster_of(flowlog_broker)
+
+
+@pytest.fixture
+def topic(cluster):
+    create_topic(cluster, NewTopic(name := f"t{uuid4().hex[:8]}", 1))
+    return name
+
+
+@pytest.fixture
+def sql(run, flowlog_broker, topic):
+    """The rows as CSV. `$` is the topic. It must warn of `warns`, or else of nothing."""
+
+    def sql(text, warns=None):
+        code, out, err = run(
+            "sql", "-b", flowlog_broker.bootstrap, "-o", "csv", text.replace("$", topic)
+        )
+        assert (code, warns in err if warns else not err) == (0, True), err
+        return out.splitlines()[1:]
+
+    return sql
+
+
+def test_a_declared_decimal_is_a_number_and_other_fields_stay(
+    flowlog_broker, cluster, topic, sql, monkeypatch
+):
+    write(flowlog_broker, topic, [one | {"note": "a,b"} for one in TOTALS])
+    assert sql("select max(total) from $", '"9.50", which is a number in quotes') == ["9.50"]
+    declare(cluster, topic, value=Sale)
+    monkeypatch.delattr(records.RecordColumns, "_slow_values")
+    assert sql("select max(total), sum(total * total), count(note) from $") == [
+        "101.00,10916.2500,3"
+    ]
+
+
+def test_old_records_that_do_not_fit_are_kept_and_named(flowlog_broker, cluster, topic, sql):
+    declare(cluster, topic, key=int, value=Sale)
+    write(flowlog_broker, topic, [*TOTALS * 400, {"total": "n/a"}, {}, *TOTALS * 400])
+    assert sql("select count(total) from $", '"n/a", which does not fit') == ["2401"]
+    hint = "try_cast(total as decimal(38, 9))"
+    assert sql(f"select max({hint}) from $", hint) == ["101.000000000"]
+    assert sql("select min(_key) from $", '"k0"') == ["k0"]
+
+
+@pytest.mark.thorough
+def test_a_file_starts_again_for_a_late_decimal_with_more_digits(
+    flowlog_broker, cluster, topic, ask, tmp_path, monkeypatch
+):
+    declare(cluster, topic, value=Sale)
+    some = [{"total": "1.5", "pad": "x" * 1000}]
+    write(flowlog_broker, topic, some * 25_000 + [{"total": "0.125"}, None] + some * 1100)
+    monkeypatch.setattr(session, "HELD_BYTES", 0)
+    path = str(tmp_path / "out.parquet")
+    for command in ("sql", f"from {topic}", "--file"), ("export", topic):
+        ask(*command, path)
+        table = pq.read_table(path)
+        assert (len(table), table["total"][25_000].as_py(), table["_deleted"][25_001].as_py()) == (
+            26_102,
+            Decimal("0.125"),
+            True,
+        )
+
+
+def test_two_apps_add_up_and_a_difference_is_named(flowlog_broker, cluster, topic, sql):
+    write(flowlog_broker, topic, [one | {"took": "PT9S"} for one in TOTALS])
+    declare(cluster, topic, value=Sale)
+    declare(cluster, topic, app="raw", value=bytes)
+    declare(
+        cluster,
+        topic,
+        app="audit",
+        value=make_dataclass("Other", [("total", str), ("took", timedelta)]),
+    )
+    assert sql("select max(total) from $", "in different ways by audit and shop") == ["101.00"]
+    assert sql("select max(took) from $") == ["00:00:09"]
+    declare(cluster, app="audit")
+    assert sql("select max(total), max(took) from $") == ["101.00,PT9S"]
+
+
+def test_a_recreated_topic_loses_its_types_until_they_are_published_again(
+    flowlog_broker, cluster, topic, sql
+):
+    declare(cluster, topic, value=Sale)
+    assert sql("select typeof(max(total)) from $") == ['"DECIMAL(38,2)"']
+    delete_topic(cluster, topic)
+    create_topic(cluster, NewTopic(topic, 1))
+    write(flowlog_broker, topic, [{"total": "007"}])
+    assert sql("select total from $", "created again") == ["007"]
+    log, ends = TypeLog(admin_of(cluster), types_topic("shop")), set()
+    for _ in range(2):
+        declare(cluster, topic, value=Sale)
+        ends.add(log.read().next_offset)
+    assert (sql("select total from $"), len(ends)) == (["7.00"], 1)
+    log.append(
+        TypeEntry(topic, key=(newer := {"format": "", "options": {}, "version": 9}), value=newer)
+    )
+    assert sql("select total from $", "format 9") == ["007"]
+
+
+def test_a_statement_for_the_stored_types_still_runs(flowlog_broker, cluster, topic, sql):
+    declare(
+        cluster,
+        topic,
+        key=int,
+        value=make_dataclass("Row", [("total", Decimal), ("id", UUID), ("day", str)]),
+    )
+    more = {"id": str(UUID(int=1)), "day": "2026-01-02", "us": "3/25/2026"}
+    send(producer_of(flowlog_broker), topic, [{"key": "7", "value": one | more} for one in TOTALS])
+    for name, condition in {
+        "id": "id like '0%'",
+        "day": "year(day) = 2026",
+        "_key": "_key != 'x'",
+        "us": "strptime(us, '%m/%d/%Y') > date '2026-01-01'",
+    }.items():
+        assert sql(f"select max(total) from $ where {condition}", f"reads {name} as stored") == [
+            "101.00"
+        ]
+
+
+class Sparse(msgspec.Struct, omit_defaults=True):
+    count: int = 1
+
+
+def test_a_default_that_the_writer_leaves_out_is_filled_in(
+    flowlog_broker, cluster, topic, sql, ask
+):
+    declare(cluster, topic, value=Sparse)
+    write(flowlog_broker, topic, [{}, {"count": 5}, None])
+    assert sql("select sum(count) from $") == ["6"]
+    assert ask("export", topic, "--values-only").startswith('{"count":1}')
+
+
+@pytest.mark.parametrize(
+    ("kind", "keys", "largest"),
+    [
+        (int, [9, 10], 10),
+        (fl.int64, [-1, 9, 10], 10),
+        (Decimal, [Decimal("9.5"), Decimal("10.25")], 10.25),
+        (timedelta, [timedelta(0, 9), timedelta(0, 10)], "PT10S"),
+        (tuple[int, int], [(9, 1), (10, 1)], [10, 1]),
+        (
+            Windowed[int],
+            [Windowed(9, 5, None), Windowed(10, 5, None)],
+            {"key": 10, "start": 5, "end": None},
+        ),
+    ],
+)
+def test_keys_have_their_declared_format_and_type(
+    flowlog_broker, cluster, topic, sql, ask, kind, keys, largest
+):
+    encode = declare(cluster, topic, key=kind, value=fl.int32).key_serde.encode
+    sent = [{"key": encode(one), "value": fl.int32.encode(-at)} for at, one in enumerate(keys)]
+    send(producer_of(flowlog_broker), topic, sent)
+    assert sql("select -value from $ order by _key") == list(map(str, range(len(keys))))
+    assert json.loads(ask("export", topic).splitlines()[-1])["_key"] == largest
+    shown = Decoder(None, DeclaredFormats(cluster)).document(
+        ReceivedRecord(topic, 0, 0, 0, **sent[-1])
+    )
+    assert [json.loads(shown[part]["text"]) for part in ("key", "value")] == [
+        largest,
+        1 - len(keys),
+    ]
+
+
+def test_debezium_without_schemas_is_read_with_the_apps_options(
+    flowlog_broker, cluster, topic, sql, ask
+):
+    row = make_dataclass("Row", [("total", Decimal), ("day", date)])
+    own = declare(cluster, topic, key=fl.debezium_key("id", int), value=fl.debezium(row, scale=2))
+    event = {"op": "c", "before": None, "after": {"total": "A7Y=", "day": 1}, "source": {}}
+    values = event, own.value_serde.encode(row(Decimal(1000), date(2026, 1, 2)))
+    send(producer_of(flowlog_broker), topic, [{"key": '{"id":7}', "value": one} for one in values])
+    assert sql("select _key + 1, total, day from $") == [
+        "8,9.50,1970-01-02",
+        "8,1000.00,2026-01-02",
+    ]
+    assert json.loads(ask("export", topic, "--values-only", "--to", "1")) == event
+
+
+def test_a_registrys_schema_gives_the_columns(topic, sql, ask, tmp_path, monkeypatch):
+    def record(name, **fields):
+        return {
+            "type": "record",
+            "name": name,
+            "fields": [{"name": n, "type": t} for n, t in fields.items()],
+        }
+
+    moves = [record(name, cents="long") for name in ("Credit", "Debit")]
+    schema = record(
+        "Row", tags={"type": "map", "values": "long"}, never=["null", "long"], move=moves
+    )
+    (path := tmp_path / "row.avsc").write_text(json.dumps(schema))
+    with serving() as registry:
+        monkeypatch.setenv("FLOWLOG_REGISTRY", registry.url)
+        row = {"tags": {"a": 1}, "never": None, "move": {"-type": "Debit", "cents": 5}}
+        ask("produce", topic, "--value-schema", str(path), stdin=json.dumps(row))
+        text = 'select typeof(tags), tags.a, typeof(never), move."-type" from $'
+        assert sql(text) == ['"MAP(VARCHAR, BIGINT)",1,BIGINT,Debit']
+        assert json.loads(ask("export", topic, "--values-only")) == row
+
+
+PARQUET = pa.table(
+    {
+        "price": [Decimal("9.50"), Decimal("100.00")],
+        "raw": [b"\xff", b""],
+        "maps": pa.array(
+            [[{1: timedelta(1)}], []], pa.list_(pa.map_(pa.int64(), pa.duration("us")))
+        ),
+    }
+)
+
+
+def test_a_loaded_parquet_file_keeps_its_types(topic, ask, tmp_path):
+    pq.write_table(PARQUET, path := str(tmp_path / "a.parquet"))
+    ask("produce", topic, path)
+    for command in (
+        ("export", topic, "--values-only"),
+        ("sql", f"select columns('^[^_]') from {topic}", "--file"),
+    ):
+        ask(*command, path)
+        assert pq.read_table(path).equals(PARQUET)
+
+
+APP = """
+from dataclasses import dataclass
+from datetime import timedelta
+from decimal import Decimal
+import flowlog as fl
+
+@dataclass
+class Sale:
+    total: Decimal
+    took: timedelta
+
+@dataclass
+class Till:
+    cash: Decimal = Decimal(0)
+
+app = fl.App("NAME", partitions=1)
+sales, nothing = (app.topic(f"NAME_{name}", key=int, value=Sale) for name in ("sales", "nothing"))
+results = fl.agg(total=fl.sum("total"))
+app.table(sales, agg=results, name="totals")
+app.table(nothing, agg=results, window=fl.tumbling("1h"), name="empty")
+app.source("NAME_files", fl.io.files("FOLDER/*.parquet", value=dict, settle="0s"))
+tills = app.aggregate("tills", state=Till)
+
+@app.table(sales)
+def longest(most: timedelta, sale: Sale) -> timedelta:
+    return max(most, sale.took)
+
+@tills.command
+def sell(till: Till, command: Sale) -> Sale:
+    return command
+
+@tills.event
+def sold(till: Till, event: Sale) -> Till:
+    return Till(till.cash + event.total)
+"""
+
+
+@pytest.mark.thorough
+def test_a_worker_publishes_its_topics_tables_and_sources(each_broker, run, tmp_path):
+    name, cluster = f"a{uuid4().hex[:8]}", cluster_of(each_broker)
+
+    def sql(text):
+        _, out, err = run("sql", "-b", each_broker.bootstrap, "-o", "csv", text.replace("$", name))
+        return out.splitlines()[1:] or err
+
+    def exported(table, form):
+        code, _, err = run(
+            "export",
+            table,
+            path := f"{tmp_path}/out",
+            "--format",
+            form,
+            "--table",
+            "--http",
+            worker.http,
+        )
+        assert code == 0, err
+        return pq.read_table(path) if form == "parquet" else (tmp_path / "out").read_text().split()
+
+    create_topic(cluster, NewTopic(f"{name}_sales", 1))
+    sales = [{"key": str(n), "value": one | {"took": f"PT{n}S"}} for n, one in enumerate(TOTALS, 8)]
+    send(producer_of(each_broker), f"{name}_sales", sales)
+    (tmp_path / "app.py").write_text(APP.replace("NAME", name).replace("FOLDER", str(tmp_path)))
+    worker = WorkerProcess(f"{tmp_path}/app.py:app", each_broker.bootstrap, tmp_path, "w", {})
+    worker.start()
+    try:
+        wait_until(lambda: worker.running() and sql("select count(*) from $.totals") == ["3"])
+        pq.write_table(PARQUET, tmp_path / "a.parquet")
+        assert sql("select total from $.totals order by total desc") == ["101.00", "25.00", "9.50"]
+        assert sql("select max(_key), max(value) from $.longest") == ["10,00:00:10"]
+        assert sql("select typeof(max(total)) from $.empty") == ['"DECIMAL(38,2)"']
+        assert sql("select typeof(max(state.cash)) from $.tills") == ['"DECIMAL(38,2)"']
+        assert exported("totals", "jsonl")[0].startswith('{"key":10,"total":101.00,"timestamp":')
+        assert exported("totals", "parquet").select([0, 1]).to_pylist()[0] == {
+            "key": 10,
+            "total": 101,
+        }
+        header = "key,start,end,total,timestamp,closed,partition"
+        assert (
+            [",".join(exported("empty", "parquet").column_names)]
+            == exported("empty", "csv")
+            == [header]
+        )
+        wait_until(lambda: sql("select count(*) from $_files") == ["2"])
+    finally:
+        worker.stop()
+    assert sql("select max(price), hex(max(raw)), max(maps[1][1]) from $_files") == [
+        "100.00,FF,24:00:00"
+    ]
+    assert sql('select count(type), typeof(max(took)) from "$-tills-events"') == ["0,INTERVAL"]
+    assert run_locked(cluster.settings, f"select max(total) from {name}_sales").rows == [["101.00"]]
