@@ -131,7 +131,6 @@ class Worker(ServedWorker):
                 " worker has no HTTP port",
                 hint='give it one: --http HOST:PORT, or app.run(http="127.0.0.1:6066")',
             )
-        self._has_started = False
 
     def run(self, stop: threading.Event, *, owns_process: bool = True) -> None:
         """Work until `stop` is set, then commit and leave the group.

@@ -36,6 +36,7 @@ class ServedWorker:
     own_address = ""
     """HOST:PORT or https://HOST:PORT of this worker's HTTP server; "" without one."""
     _app: RunnableApp
+    _has_started = False
     _logins: LoginWatch
     _quick_cluster: Cluster
     _reporter: Reporter
@@ -60,7 +61,7 @@ class ServedWorker:
 
     def counts(self) -> Mapping[TaskId, TaskCounts]:
         """What its tasks have committed since it started; a snapshot that never changes."""
-        return self._session.tasks.counters.snapshot()
+        return self._session.tasks.counters.snapshot() if self._has_started else {}
 
     def report(self) -> WorkerReport:
         """What it is doing. Time is sampled only in a worker with an HTTP port."""
