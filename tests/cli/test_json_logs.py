@@ -80,7 +80,8 @@ def started(folder, *arguments):
             entries.append(json.loads(process.stdout.readline()))
         return entries
 
-    with subprocess.Popen(command, cwd=folder, text=True, **pipes) as process:
+    # Without a buffer, since `communicate` would skip what `readline` has read ahead.
+    with subprocess.Popen(command, cwd=folder, bufsize=0, **pipes) as process:
         try:
             yield until
         finally:
