@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Raw
 
 from flowlog.base.text_values import format_time
-from flowlog.frames.by_time import parts_of
+from flowlog.client.records import parts_of
 from flowlog.frames.formats import READS_JSON, Decode, Format, Formats, is_outage, table_key_reading
 from flowlog.frames.json_values import as_json, as_text, from_json
 from flowlog.frames.published import SourceTypes

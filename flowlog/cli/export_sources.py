@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from typing import IO, Any, Final
 
 from flowlog.client.offsets import partitions_of
-from flowlog.frames.by_time import read_by_time
+from flowlog.client.time_order import read_by_time
 from flowlog.frames.formats import Format, Formats
 from flowlog.frames.json_values import from_json
 from flowlog.frames.published import PublishedTypes, table_types

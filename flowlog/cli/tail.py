@@ -134,7 +134,7 @@ class Tail:
                 if added := watch.maybe_check(awaited, progress_s=progress_s):
                     reader.add(dict.fromkeys(added, OffsetRange(0, NO_END)))
                 try:
-                    batches = reader.poll(_POLL_S).batches
+                    polled = reader.poll(_POLL_S)
                 except ClientError as error:
                     if error.code != RECORDS_DELETED:
                         raise
@@ -143,10 +143,12 @@ class Tail:
                         raise _skipped_error() from None
                     self._follow_truncated(logs, reader, error)
                     continue
-                if batches:
+                if polled.batches:
                     progress_s = time.monotonic()
-                records = map(ReceivedRecord.of, chain(*batches.values()))
-                self._print(records if order is None else order.merge(records))
+                if order:
+                    order.add(polled)
+                messages = order.take() if order else chain(*polled.batches.values())
+                self._print(map(ReceivedRecord.of, messages))
 
     def _follow_truncated(self, logs: LogAccess, reader: BoundedReader, error: ClientError) -> None:
         """A partition that now ends before the reader's position is read from its first record."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any, Final
 
 Headers = tuple[tuple[str, bytes | None], ...]
@@ -55,3 +56,9 @@ class OutgoingRecord:
     headers: Headers = ()
     partition: int | None = None
     timestamp_ms: int | None = None
+
+
+def parts_of(messages: list[Any], method: str) -> list[Any]:
+    """The result of a method for each message. There is at least one, and all are of one class."""
+    parts = map(getattr(type(messages[0]), method), messages)
+    return list(map(itemgetter(1), parts) if method == "timestamp" else parts)

@@ -1,5 +1,5 @@
 """Topics and the tables of apps as Arrow record batches.
 
 `topics.open_topics` and `tables.open_table` each give a `source.Source`. `formats`, `json_values`,
-`published`, `caveats` and `by_time` also serve exports and the console, and need no pyarrow.
+`published` and `caveats` also serve exports and the console, and need no pyarrow.
 """

@@ -18,9 +18,9 @@ from flowlog.client.direct.fetcher import Batch, Fetched, Fetcher
 from flowlog.client.direct.settings import unsupported
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.records import parts_of
 from flowlog.records.native import codec
 
-from .by_time import parts_of
 from .source import Batches, Watch
 
 HEADERS: Final = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))

@@ -1,10 +1,10 @@
-"""The order of an export."""
+"""The order of `export` and `consume`."""
 
 import heapq
 import random
 
-from flowlog.client.bounded import stable_ranges
-from flowlog.frames import by_time
+from flowlog.client import time_order
+from flowlog.client.bounded import BoundedReader, stable_ranges
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.frames.logs import START_MS, cluster_of, producer_of, send
 
@@ -19,12 +19,14 @@ def test_partitions_are_merged_by_time_also_when_they_must_pause(
     ]
     records = [{"value": b"", "partition": n, "timestamp": ms} for one in parts for ms, n, _ in one]
     send(producer_of(flowlog_broker), topic, records)
-    admin, poll = admin_of(cluster_of(flowlog_broker)), by_time.BoundedReader.poll
-    monkeypatch.setattr(by_time._ResumingReader, "poll", lambda self: poll(self, limit=500))
-    monkeypatch.setattr(by_time, "BATCH_BYTES", 100_000)
+    admin, poll = admin_of(cluster_of(flowlog_broker)), BoundedReader.poll
+    monkeypatch.setattr(BoundedReader, "poll", lambda self: poll(self, limit=500))
+    monkeypatch.setattr(time_order, "BATCH_BYTES", 100_000)
     for budget_bytes in 1, 10**9:
-        monkeypatch.setattr(by_time, "BUDGET_BYTES", budget_bytes)
-        batches = list(by_time.read_by_time(admin, stable_ranges(admin, admin.partitions([topic]))))
+        monkeypatch.setattr(time_order, "BUDGET_BYTES", budget_bytes)
+        batches = list(
+            time_order.read_by_time(admin, stable_ranges(admin, admin.partitions([topic])))
+        )
         found = [
             (one.timestamp()[1], one.partition(), one.offset()) for some in batches for one in some
         ]
