@@ -13,8 +13,8 @@ def load_libraries(
 ) -> None:
     """Raises MissingExtraError.
 
-    Arrow and DuckDB import pandas and NumPy if they can, and kio imports Hypothesis. That takes
-    longer than most queries, and no query needs them.
+    Arrow and DuckDB import pandas and NumPy if they can. That takes longer than most queries, and
+    no query needs them. Hypothesis, which kio may import, fails if NumPy alone is blocked.
     """
     if "pyarrow" not in sys.modules:
         for name in "pandas", "numpy", "hypothesis":
