@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from .inference import Doubt, FieldPath, TypeFinder
+from .inference import Doubt, FieldPath, TypeFinder, decimal_column
 from .model import ANY_JSON, DECIMAL_PRECISION, SCALAR_CLASSES, DataType
 from .value_reading import MISFITS, as_object, digits_of, read_scalar
 
@@ -65,7 +65,7 @@ class _ScalarFinder(TypeFinder):
             scale = max(scale, min(LEAST_SCALE, DECIMAL_PRECISION - whole))
         elif scale == declared.scale and whole + scale <= (declared.precision or 0):
             return declared
-        return replace(declared, precision=DECIMAL_PRECISION, scale=scale)
+        return decimal_column(whole, scale)
 
     def own_doubt(self, path: FieldPath) -> Doubt | None:
         if not self._misfit:

@@ -28,6 +28,8 @@ FieldPath = tuple[str | None, ...]
 FIELDS_MAX: Final = 200
 """A nested object with more different fields is a map in disguise, and stays JSON."""
 DEPTH_MAX: Final = 16
+_LEAST_WHOLE_DIGITS: Final = 20
+"""Any 64-bit integer fits, and DuckDB computes in 128 bits, so that products do not overflow early."""
 _VALUE_CHARACTERS_MAX: Final = 100
 _PLACEHOLDERS_MAX: Final = 3
 """So few different words among numbers stand for missing values, however often they occur."""
@@ -292,7 +294,7 @@ class TypeFinder:
             if categories <= held and not self._has_unclear_dates:
                 return described
         if categories <= _NUMBERS and self._whole_digits + self._scale <= DECIMAL_PRECISION:
-            return DataType("decimal", precision=DECIMAL_PRECISION, scale=self._scale)
+            return decimal_column(self._whole_digits, self._scale)
         if categories == {"list"} and self.item:
             return DataType("list", items=(self.item.data_type(),))
         if categories == {"object"} and self.fields and _fit_a_struct(self.fields):
@@ -347,6 +349,16 @@ class TypeFinder:
         else:
             category, reason = list(self._counts)[-1], "fits no number type with the other values"
         return Doubt(path, *self._examples[category], reason, looks_like, option)
+
+
+def decimal_column(whole_digits: int, scale: int) -> DataType:
+    """The type for numbers with so many digits before and after the point.
+
+    It leaves digits unused. If the common type of two decimals would need over 38, as in CASE,
+    COALESCE or UNION, DuckDB silently rounds the one with the larger scale.
+    """
+    precision = min(max(whole_digits, _LEAST_WHOLE_DIGITS) + scale, DECIMAL_PRECISION)
+    return DataType("decimal", precision=precision, scale=scale)
 
 
 def _fit_a_struct(names: Collection[str]) -> bool:

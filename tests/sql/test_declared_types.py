@@ -70,6 +70,20 @@ def test_a_declared_decimal_is_a_number_and_other_fields_stay(
     ]
 
 
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_decimal_does_not_round_a_finer_one_that_it_is_mixed_with(
+    flowlog_broker, cluster, topic, sql, is_declared
+):
+    if is_declared:
+        declare(cluster, topic, value=Sale)
+    values = b'{"total": 9.55}', b'{"total": 90071992547409.93}'
+    send(producer_of(flowlog_broker), topic, [{"value": one} for one in values])
+    assert sql("select min(if(total < 10, total * 0.19, total)) from $") == ["1.8145"]
+    assert sql("select total from $ union select 0.0049 order by 1 limit 1") == ["0.0049"]
+    send(producer_of(flowlog_broker), topic, [{"value": b'{"total": %d.25}' % 10**30}])
+    assert sql("select max(total) from $") == [f"{10**30}.25"]
+
+
 def test_old_records_that_do_not_fit_are_kept_and_named(flowlog_broker, cluster, topic, sql):
     declare(cluster, topic, key=int, value=Sale)
     write(flowlog_broker, topic, [*TOTALS * 400, {"total": "n/a"}, {}, *TOTALS * 400])
@@ -118,7 +132,7 @@ def test_a_recreated_topic_loses_its_types_until_they_are_published_again(
     flowlog_broker, cluster, topic, sql
 ):
     declare(cluster, topic, value=Sale)
-    assert sql("select typeof(max(total)) from $") == ['"DECIMAL(38,2)"']
+    assert sql("select typeof(max(total)) from $") == ['"DECIMAL(22,2)"']
     delete_topic(cluster, topic)
     create_topic(cluster, NewTopic(topic, 1))
     write(flowlog_broker, topic, [{"total": "007"}])
@@ -328,8 +342,8 @@ def test_a_worker_publishes_its_topics_tables_and_sources(each_broker, run, tmp_
         pq.write_table(PARQUET, tmp_path / "a.parquet")
         assert sql("select total from $.totals order by total desc") == ["101.00", "25.00", "9.50"]
         assert sql("select max(_key), max(value) from $.longest") == ["10,00:00:10"]
-        assert sql("select typeof(max(total)) from $.empty") == ['"DECIMAL(38,2)"']
-        assert sql("select typeof(max(state.cash)) from $.tills") == ['"DECIMAL(38,2)"']
+        assert sql("select typeof(max(total)) from $.empty") == ['"DECIMAL(22,2)"']
+        assert sql("select typeof(max(state.cash)) from $.tills") == ['"DECIMAL(22,2)"']
         assert exported("totals", "jsonl")[0].startswith('{"key":10,"total":101.00,"timestamp":')
         assert exported("totals", "parquet").select([0, 1]).to_pylist()[0] == {
             "key": 10,

@@ -64,7 +64,7 @@ def blocks() -> Iterator[str]:
     )
     yield (
         "These are the [declared types](../guide/sql.md#declared-types), by Arrow's names. A decimal gets more digits"
-        " after the point if its values need them, and a `datetime` has no zone if its values have"
+        " if its values need them, and a `datetime` has no zone if its values have"
         " none. A tuple is a list. A union of classes has the fields of all."
     )
     yield "## SQL tables"
