@@ -114,7 +114,7 @@ class CheckedRows:
 
         try:
             publish_loaded_type(admin_of(cluster), self._rules.topic, self._file_type)
-        except FlowlogError as error:
+        except (FlowlogError, ValueError) as error:
             _warn(
                 f"the file's types are not published, so SQL and exports will infer them: {error}"
             )

@@ -51,8 +51,10 @@ class PublishedTypes:
             )
             for entry in (one for one in entries if one.topic == topic):
                 try:
-                    self._check_id(topic, entry.topic_id)
-                    declared.append((app, *map(PartType.from_json, (entry.key, entry.value))))
+                    if not self._is_recreated(topic, entry.topic_id):
+                        declared.append((app, *map(PartType.from_json, (entry.key, entry.value))))
+                    elif not entry.is_from_source:  # A file's rows went with the old topic.
+                        raise ValueError("the topic was deleted and created again since")
                 except (ValueError, FlowlogError) as error:
                     found.warnings.append(
                         f"the types that {app} published for {topic} are not used: {error}"
@@ -74,10 +76,9 @@ class PublishedTypes:
             )
         return found
 
-    def _check_id(self, topic: str, topic_id: str) -> None:
-        for now in describe_topics(self._cluster, [topic]).values():
-            if ids_differ(now.topic_id, topic_id):
-                raise ValueError("the topic was deleted and created again since")
+    def _is_recreated(self, topic: str, topic_id: str) -> bool:
+        found = describe_topics(self._cluster, [topic]).values()
+        return any(ids_differ(now.topic_id, topic_id) for now in found)
 
     @cached_property
     def _logs(self) -> dict[str, Any]:

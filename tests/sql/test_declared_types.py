@@ -12,6 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import flowlog as fl
+from flowlog.broker.embedded import Broker
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.console.decoding import DeclaredFormats, Decoder
@@ -20,7 +21,7 @@ from flowlog.sql import session
 from flowlog.sql.locked import run_locked
 from flowlog.streams.control.type_log import TypeEntry, TypeLog
 from flowlog.streams.records import Windowed
-from flowlog.streams.topology.names import types_topic
+from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.cli.conftest import _as_if_alone, ask, flowlog_broker, run
 from tests.e2e.worker_process import WorkerProcess
@@ -270,6 +271,42 @@ def test_a_loaded_parquet_file_keeps_its_types(topic, ask, tmp_path):
     ):
         ask(*command, path)
         assert pq.read_table(path).equals(PARQUET)
+
+
+def test_a_later_parquet_file_does_not_change_the_rows_of_an_earlier_one(
+    flowlog_broker, cluster, topic, ask, sql, tmp_path
+):
+    first, second = {"name": ["Anna"], "took": [timedelta(0, 9)]}, {"name": [b"\xff"]}
+    log, ends = TypeLog(admin_of(cluster), LOADED_TYPES_TOPIC), []
+    for columns in first, second, second:
+        pq.write_table(pa.table(columns), path := str(tmp_path / "a.parquet"))
+        ask("produce", topic, path)
+        ends.append(log.read().next_offset)
+    assert sql("select name, took from $ where _offset = 0") == ["Anna,00:00:09"]
+    assert ends[1] == ends[2]
+    delete_topic(cluster, topic)
+    create_topic(cluster, NewTopic(topic, 1))
+    write(flowlog_broker, topic, [{"took": "PT9S"}])
+    assert sql("select took from $") == ["PT9S"]
+
+
+@pytest.mark.thorough
+def test_types_outlast_a_reset_and_a_restore(flowlog_broker, cluster, topic, ask, run, tmp_path):
+    pq.write_table(PARQUET, path := str(tmp_path / "a.parquet"))
+    ask("produce", topic, path)
+    write(flowlog_broker, topic, TOTALS)
+    declare(cluster, topic, value=Sale)
+    create_topic(cluster, NewTopic("shop-totals-changelog", 1))
+    ask("app", "reset", "shop", "--yes")
+    assert "shop-totals-changelog" not in cluster.topic_names()
+    ask("backup", place := str(tmp_path / "backup"))
+    assert run("restore", place, "--data-dir", str(tmp_path / "new"))[0] == 0
+    with Broker(data_dir=tmp_path / "new") as restored:
+        query = f"select max(total) a, hex(max(raw)) b from {topic}"
+        assert run("sql", "-b", restored.bootstrap, "-o", "csv", query)[:2] == (
+            0,
+            "a,b\n101.00,FF\n",
+        )
 
 
 APP = """

@@ -67,7 +67,6 @@ class AppTopics:
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched
         definition = define(topology, self.ids)
         record_definition(admin, topology.app, definition, inventory.definitions)
-        publish_types(admin, topology)
         self.definition_id = definition.id
         self._definitions: dict[str, Definition | None] = {
             one.id: one for one in (*inventory.definitions, definition)
@@ -84,7 +83,14 @@ class AppTopics:
         self._next_s = self._clock.monotonic_s() + WATCH_S
         self._next_trim_s = self._clock.monotonic_s() + TRIM_S
         self._missing = ""
-        self._has_grown = self._is_trim_refused = False
+        self._has_grown = self._is_trim_refused = self._has_published = False
+        self.maybe_publish_types(is_live=is_live)
+
+    def maybe_publish_types(self, *, is_live: bool) -> None:
+        """Once, when the version is live. Until then, the outputs have the old version's types."""
+        if is_live and not self._has_published:
+            self._has_published = True
+            publish_types(self._admin, self.topology)
 
     def find_definition(self, definition_id: str) -> Definition | None:
         """The definition that a commit names; None if the log has lost it."""

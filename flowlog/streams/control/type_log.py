@@ -6,7 +6,7 @@ Workers never depend on it, so a failure to write it is a warning.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from math import inf
@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flowlog.schema.model import DataType, DescribedSource
+from flowlog.schema.model import DataType, DescribedSource, union_of
 from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.published import UNDECLARED, PartType
 from flowlog.streams.topology.connectors import DeclaredSource
@@ -55,18 +55,17 @@ class TypeLog(ControlLog[TypeEntry]):
     def forget(self) -> None:
         self.current = {}
 
-    def publish(
-        self, types: Mapping[str, tuple[PartType, PartType]], *, is_from_source: bool
-    ) -> None:
-        """Append the types of each topic's keys and values, unless the log has them."""
-        ids = wait_for_ids(self._admin, list(types))
-        entries = [
-            TypeEntry(topic, is_from_source, ids[topic], key.to_json(), value.to_json())
-            for topic, (key, value) in types.items()
-        ]
-        self.read()
-        if new := [one for one in entries if one != self.current.get((one.topic, is_from_source))]:
+    def publish(self, entries: Iterable[TypeEntry]) -> None:
+        """Append the entries that the log lacked when it was last read."""
+        if new := [e for e in entries if e != self.current.get((e.topic, e.is_from_source))]:
             self.append(*new)
+
+    def add_source_type(self, topic: str, rows: PartType) -> None:
+        """The topic still has the rows of earlier files, so their types stay as alternatives."""
+        topic_id = wait_for_ids(self._admin, [topic])[topic]
+        if (old := self.read().current.get((topic, True))) and old.topic_id == topic_id:
+            rows = replace(rows, type=union_of([PartType.from_json(old.value).type, rows.type]))
+        self.publish([TypeEntry(topic, True, topic_id, UNDECLARED.to_json(), rows.to_json())])
 
 
 def publish_types(admin: Admin, topology: Topology) -> None:
@@ -78,26 +77,27 @@ def publish_types(admin: Admin, topology: Topology) -> None:
         for s in sub.sources
     ]
     with _as_warning(topology.app):
-        types = {
-            one.name: (
-                PartType.of(one.key_serde or one.written_key_serde),
-                PartType.of(one.value_serde),
+        ids = wait_for_ids(admin, [one.name for one in topology.external_topics])
+        ids |= {one.topic: one.topic_id for one in topology.matches if one}  # These may be gone.
+        own = TypeLog(admin, types_topic(topology.app)).read()
+        own.publish(
+            TypeEntry(
+                one.name,
+                topic_id=ids[one.name],
+                key=PartType.of(one.key_serde or one.written_key_serde).to_json(),
+                value=PartType.of(one.value_serde).to_json(),
             )
             for one in (*topology.external_topics, *matched)
-        }
-        own = TypeLog(admin, types_topic(topology.app))
-        own.publish(types, is_from_source=False)
-        kept = {(name, False) for name in types}
+        )
+        kept = {(name, False) for name in ids}
         kept |= {(one.name, True) for one in topology.connectors if one.kind == "source"}
         if gone := sorted(own.current.keys() - kept):
             own.append(*(TypeEntry(*one) for one in gone))
 
 
 def publish_loaded_type(admin: Admin, topic: str, rows: DataType) -> None:
-    """For a file that `flowlog produce` loads. Raises as `ControlLog`."""
-    TypeLog(admin, LOADED_TYPES_TOPIC).publish(
-        {topic: (UNDECLARED, PartType("json", rows))}, is_from_source=True
-    )
+    """For a file that `flowlog produce` loads. Raises as `ControlLog` and `PartType.from_json`."""
+    TypeLog(admin, LOADED_TYPES_TOPIC).add_source_type(topic, PartType("json", rows))
 
 
 class SourceTypePublisher:
@@ -119,7 +119,7 @@ class SourceTypePublisher:
                 declared = PartType.of(source.topic.value_serde)
                 if (stated := replace(declared, type=source.source.data_type())) != declared:
                     own = TypeLog(self._admin, types_topic(source.app))
-                    own.publish({source.name: (UNDECLARED, stated)}, is_from_source=True)
+                    own.add_source_type(source.name, stated)
                     self._next_s = inf
 
 

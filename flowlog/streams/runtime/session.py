@@ -119,6 +119,7 @@ class Session:
 
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
+        self.links.topics.maybe_publish_types(is_live=self.links.guard.role.is_live)
         if self._connectors is not None and self.links.guard.role.is_live:
             self._connectors.follow(self._transport, self.links.app, self.committer.address)
         if self.has_joined or self._snapshots is None:
