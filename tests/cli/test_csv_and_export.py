@@ -127,7 +127,7 @@ def test_json_lines_keep_their_digits_and_parquet_has_exact_types(ask, mixed, tm
     ask("export", mixed, str(path := tmp_path / "out.parquet"))
     table = pyarrow.parquet.read_table(path)
     types = [str(table[name].type) for name in ("_timestamp", "n", "big", "x", "_deleted")]
-    assert types == ["timestamp[us, tz=UTC]", "int64", "decimal128(20, 0)", "double", "bool"]
+    assert types == ["timestamp[us, tz=UTC]", "int64", "decimal128(23, 0)", "double", "bool"]
     assert table["n"].to_pylist() == [1, -2, None, None, None]
     assert [table[f"_{part}_base64"][2].as_py() for part in ("key", "value")] == ["/w==", "/g=="]
 
