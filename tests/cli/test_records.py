@@ -514,8 +514,8 @@ def test_consuming_stops_at_records_that_cannot_be_read(
         assert not answer.responses[0].partition_responses[0].error_code
         code, out, error = run("consume", topic, "-e", "-b", broker.bootstrap)
     assert code != 0
-    assert out.startswith("good\n")
-    assert "offset 100" in error
+    assert out == "good\n"
+    assert "at offset 1:" in error  # The damaged batch is refused as a whole.
 
 
 @pytest.mark.parametrize("budget_bytes", [3_000, time_order.BUDGET_BYTES])
