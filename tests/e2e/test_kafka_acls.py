@@ -263,7 +263,8 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
         cluster = Cluster(ClientSettings(kafka.bootstrap))
 
         def is_replaced():
-            is_done = not any(name.startswith("shop-") for name in cluster.topic_names())
+            left = {name for name in cluster.topic_names() if name.startswith("shop-")}
+            is_done = left == {"shop-flowlog-types-changelog"}  # All versions share this topic.
             assert is_done or rebuild.poll() is None, (tmp_path / "rebuild.log").read_text()
             return is_done
 

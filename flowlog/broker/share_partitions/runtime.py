@@ -176,6 +176,11 @@ class SharePartitionRuntime:
         return f"SharePartitionRuntime({self.key.group_id}, {self.partition!r})"
 
     @property
+    def machine(self) -> SharePartition:
+        """The state machine; read-only."""
+        return self._machine
+
+    @property
     def is_led_here(self) -> bool:
         """Whether this broker leads the partition, in the epoch for which the state was read."""
         return self.partition.is_led_here and self.partition.leader_epoch == self.leader_epoch

@@ -24,7 +24,9 @@ def listening_everywhere(folder: Path, settings: dict[str, str]) -> BrokerConfig
 
 async def test_a_voter_advertises_its_address_in_the_list(tmp_path: Path) -> None:
     config = listening_everywhere(tmp_path, {VOTERS: "1@a:9092,2@b:9092,3@c:9092"})
-    assert (await find_cluster(config, None)).advertised == Endpoint("PLAINTEXT", "b", 9092)
+    assert (await find_cluster(config, None)).client_listeners[0].advertised == Endpoint(
+        "PLAINTEXT", "b", 9092
+    )
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from flowlog.broker.storage.files.file_system import read_file
 from flowlog.broker.storage.inspect import scan
 from flowlog.broker.storage.inspect.findings import PartitionContext, Tally
 from flowlog.broker.storage.inspect.partition_check import PartitionCheck
@@ -111,7 +112,7 @@ def test_real_files_are_read_but_links_and_folders_are_not(tmp_path: Path) -> No
         ("link", 15, False),
         ("log", 0, True),
     }
-    assert scan.read_file(files, f"{tmp_path}/meta.properties") == b"abc"
+    assert read_file(files, f"{tmp_path}/meta.properties") == b"abc"
     assert data_directory_of(files, f"{tmp_path}/log/0.log") == str(tmp_path)
     for name in "link", "log":
         with pytest.raises(OSError, match=name):
