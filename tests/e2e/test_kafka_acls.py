@@ -296,4 +296,4 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
         )
     else:
         denied = re.findall(r'denied .* resource=Group:"(.*)"', "\n".join(kafka.lines))
-    assert set(denied) == {"flowlog-cli"}
+    assert not denied
