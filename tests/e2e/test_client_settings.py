@@ -394,6 +394,15 @@ def test_the_fields_of_a_produce_request(wire):
     assert found == {n: [key for key in keys if partition_of(key, 2) == n] for n in (0, 1)}
 
 
+@observes(*({"compression.type": name} for name in ("none", "gzip", "snappy", "zstd")))
+def test_the_codec_of_a_batch(wire, given):
+    sent, sender = wire.proxy.record(PRODUCE), wire.sender()
+    sender.send(wire.topic, [row(bytes(1000))], 0)
+    flush(sender)
+    assert [batch.codec for _, batch in batches(sent)] == [Codec[given["compression.type"].upper()]]
+    assert wire.reader().read_to(wire.part, 1) == [(0, bytes(1000))]
+
+
 @observes({"message.max.bytes": 5000})
 def test_no_record_or_request_exceeds_the_limit(wire):
     sent, sender = wire.proxy.record(PRODUCE), wire.sender()
