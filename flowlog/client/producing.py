@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .cluster import Cluster
+from .cluster import Cluster, check_bootstrap
 from .errors import ClientError, writing_error
 from .records import OutgoingRecord
 from .settings import librdkafka_log, new_client
@@ -182,6 +182,7 @@ def _placement(record: OutgoingRecord) -> dict[str, int]:
 def _producer(cluster: Cluster, log: ProducerLog) -> Any:
     from confluent_kafka import Producer
 
+    check_bootstrap(cluster.settings)
     timeout_ms = min(max(1000, int(cluster.timeout_s * 1000)), 300_000)  # librdkafka's maximum
     settings = cluster.settings.librdkafka(
         {

@@ -6,7 +6,7 @@ import logging
 import struct
 import time
 import zlib
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 from kio.schema.errors import ErrorCode
@@ -17,8 +17,10 @@ from flowlog.client.committed import committed_entries
 from flowlog.client.errors import ClientError
 from flowlog.client.quotas import QuotaAdmin
 from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, create_topic
 from flowlog.records.batch import iter_batches
 from flowlog.records.record import iter_records
+from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import (
     API_VERSIONS,
@@ -80,6 +82,21 @@ def test_no_new_librdkafka_client_starts_on_another_cluster(shop, other, monkeyp
         shop.proxy.divert(other.bootstrap)
         with pytest.raises(ClientError, match="now leads to cluster"):
             client.send(orders, 1)
+
+
+@pytest.mark.parametrize("job", ["append", "upgrade"])
+def test_librdkafka_writes_no_control_record_or_upgrade_to_another_cluster(shop, other, job):
+    for bootstrap in shop.proxy.bootstrap, other.bootstrap:
+        create_topic(Cluster(ClientSettings(bootstrap)), NewTopic(shop.orders, 1))
+    cluster = Cluster(ClientSettings(shop.proxy.bootstrap).pinned())
+    cluster.connect()
+    shop.proxy.divert(other.bootstrap)
+    admin = KafkaAdmin(cluster)
+    with pytest.raises(ClientError, match="now leads to cluster"), ExitStack() as stack:  # noqa: PT012
+        if job == "append":
+            admin.append(shop.orders, [(b"k", b"v", 1, None, None)])
+        else:
+            stack.enter_context(admin.transaction(shop.name))
 
 
 def test_a_console_follows_its_address_after_one_error(proxy, other):

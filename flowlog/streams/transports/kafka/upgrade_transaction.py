@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
+from flowlog.client.cluster import Cluster, check_bootstrap
 from flowlog.client.errors import ClientError, client_error
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import new_client
@@ -60,6 +60,7 @@ def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
         "delivery.report.only.error": True,
         "message.max.bytes": _RECORD_BYTES_MAX,  # The topic decides.
     }
+    check_bootstrap(cluster.settings)
     producer = new_client(Producer, cluster.settings.librdkafka(own))
     try:
         with closing(
