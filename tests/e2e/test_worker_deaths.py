@@ -13,6 +13,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 import flowlog as fl
 from flowlog.base.clock import SystemClock
+from flowlog.client.choice import may_go_direct
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.settings import ClientSettings
@@ -173,6 +174,8 @@ def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
 
     dead = begin(f"{name}-{'d' * 12}", name)
     alive = [begin(f"{name}-{'a' * 12}"), begin(f"{name}-b-{'a' * 12}", f"{name}-b")]
+    if may_go_direct(ClientSettings(bootstrap)):  # Then the worker must not need librdkafka.
+        monkeypatch.delattr("confluent_kafka.Producer")
     with RunningWorker(app, bootstrap, tmp_path) as running:
         running.wait_until(lambda: running.table("seen") == {"k": 1}, "counted")
     for producer in alive:

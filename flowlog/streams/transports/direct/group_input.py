@@ -49,6 +49,8 @@ from flowlog.streams.transports.kafka.leader_watch import CUT_OFF, SILENT_S, WAR
 from flowlog.streams.transports.kafka.sender import SILENT_BROKER_MS
 from flowlog.streams.transports.kafka.transport import CONNECTOR_ASSIGNOR
 
+from .sender import end_transaction_of
+
 log: Final = logging.getLogger("flowlog.streams.group")
 
 IDLE_STALLS_MAX: Final = 3
@@ -258,6 +260,9 @@ class DirectInput(ClusterInput):
                     self._fetcher.unassign(self._fetcher.assignment())
                 if stall is not None:
                     self._check_stall(stall)
+
+    def _end_transaction_of(self, transactional_id: str) -> None:
+        end_transaction_of(self._quick_cluster.settings, transactional_id, self._stop.is_set)
 
     def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
         self._fetcher.assign({p: self._start_offset(p, offset) for p, offset in offsets.items()})

@@ -355,10 +355,7 @@ class DirectSender:
         """Without transactions, the next batch gets a new id by itself."""
 
     def end_transaction_of(self, transactional_id: str) -> None:
-        log.info("ending any open transaction of %s", transactional_id)
-        producer = _transactional_producer(self._settings, transactional_id)
-        with closing(producer.brokers):
-            _initialize(producer, _until(shared.START_WAIT_S, self._is_stopping))
+        end_transaction_of(self._settings, transactional_id, self._is_stopping)
 
     def is_expiring(self) -> bool:
         return False
@@ -487,6 +484,16 @@ class DirectTransactionalSender(DirectSender):
         if self._producer.is_open:
             with suppress(FlowlogError):  # The next transaction tries again.
                 _initialize(self._producer, _until(wait_s))
+
+
+def end_transaction_of(
+    settings: ClientSettings, transactional_id: str, is_stopping: Callable[[], bool]
+) -> None:
+    """See `Output.end_transaction_of`."""
+    log.info("ending any open transaction of %s", transactional_id)
+    producer = _transactional_producer(settings, transactional_id)
+    with closing(producer.brokers):
+        _initialize(producer, _until(shared.START_WAIT_S, is_stopping))
 
 
 def _connect(settings: ClientSettings) -> Brokers:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Callable
 from typing import Final
 
 from flowlog.client.cluster import Cluster
@@ -15,7 +16,7 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
 from flowlog.streams.ports import CommitRefusedError
 
-from .sender import PRODUCER_SUFFIX, end_transaction_of
+from .sender import PRODUCER_SUFFIX
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 
@@ -24,7 +25,9 @@ ABANDONED_MS: Final = 5_000
 _OFFSETS_TOPIC: Final = "__consumer_offsets"
 
 
-def end_abandoned_commits(cluster: Cluster, app: str) -> None:
+def end_abandoned_commits(
+    cluster: Cluster, app: str, end_transaction_of: Callable[[str], None]
+) -> None:
     """Call it when the offsets cannot be read. If this fails too, the timeout ends them."""
     from flowlog.client.transactions import Filters, TransactionAdmin
 
@@ -35,6 +38,6 @@ def end_abandoned_commits(cluster: Cluster, app: str) -> None:
             if re.fullmatch(re.escape(app) + PRODUCER_SUFFIX, name) and any(
                 topic == _OFFSETS_TOPIC for topic, _ in admin.describe(name).partitions
             ):
-                end_transaction_of(cluster.settings, name)
+                end_transaction_of(name)
     except (ClientError, ConfigError, CommitRefusedError) as error:
         log.info("%s: cannot look for abandoned commits: %s", app, error)

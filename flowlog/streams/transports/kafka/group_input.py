@@ -69,6 +69,10 @@ class ClusterInput:
         """Read these new partitions, from offsets as in `read_again`."""
         raise NotImplementedError
 
+    def _end_transaction_of(self, transactional_id: str) -> None:
+        """As `Output.end_transaction_of`."""
+        raise NotImplementedError
+
     # What it calls
 
     def _take_partitions(self, new: Sequence[TopicPart]) -> None:
@@ -113,4 +117,4 @@ class ClusterInput:
                 if not is_transient(error) or self._stop.wait(RETRY_PAUSE_S):
                     raise
                 log.warning("cannot start the assigned partitions yet: %s", error)
-            end_abandoned_commits(self._quick_cluster, self._group)
+            end_abandoned_commits(self._quick_cluster, self._group, self._end_transaction_of)

@@ -33,7 +33,7 @@ from flowlog.streams.ports import (
 from .group_input import POLL_INTERVAL_MS, ClusterInput
 from .group_protocol import GroupProtocol, protocol_lost
 from .leader_watch import LeaderWatch
-from .sender import SILENT_BROKER_MS
+from .sender import SILENT_BROKER_MS, end_transaction_of
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -284,6 +284,9 @@ class GroupReader(ClusterInput):
             self.membership = self.consumer.consumer_group_metadata()
             self._note_member_id()
             self._take_partitions(_parts(partitions))
+
+    def _end_transaction_of(self, transactional_id: str) -> None:
+        end_transaction_of(self._quick_cluster.settings, transactional_id)
 
     def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
         starts = [self._start_position(part, offset) for part, offset in offsets.items()]
