@@ -403,15 +403,7 @@ class ClusterAdmin:
 
     def set_voter(self, node_id: int, address: Address | None) -> None:
         """Make a node a voter at `address`, or with None an observer, unless it is one already."""
-
-        def attempt() -> None:
-            try:
-                self._set_voter(node_id, address)
-            except ClientError as error:
-                error.retriable |= error.code in VOTERS_UNSETTLED
-                raise
-
-        self._wire.retry(attempt)
+        self._wire.retry(lambda: self._set_voter(node_id, address), also_after=VOTERS_UNSETTLED)
 
     def _set_voter(self, node_id: int, address: Address | None) -> None:
         members = [one for one in self.quorum().members if one.node_id == node_id]

@@ -173,7 +173,10 @@ def plan_reset(
         if named
         else _whole_topics(cluster, committed)
     )
-    return _plan(cluster, position, wanted, committed)
+    ranges = offset_ranges(cluster, wanted)
+    bases = {p: first_unread(committed.get(p), ranges[p]) for p in wanted}
+    new = resolve(cluster, position, wanted, shift_from=bases)
+    return tuple(OffsetMove(p, committed.get(p), new[p]) for p in sorted(wanted))
 
 
 def execute_reset(
@@ -186,15 +189,3 @@ def execute_reset(
     moves = {move.partition: move.new for move in plan}
     if moves:
         alter_offsets(cluster, group_id, moves, metadata)
-
-
-def _plan(
-    cluster: Cluster,
-    position: Position,
-    partitions: tuple[Partition, ...],
-    committed: Mapping[Partition, int],
-) -> tuple[OffsetMove, ...]:
-    ranges = offset_ranges(cluster, partitions)
-    bases = {p: first_unread(committed.get(p), ranges[p]) for p in partitions}
-    new = resolve(cluster, position, partitions, shift_from=bases)
-    return tuple(OffsetMove(p, committed.get(p), new[p]) for p in sorted(partitions))

@@ -84,7 +84,7 @@ class RecordWriter:
         self._on_delivery = on_delivery
         self._log = ProducerLog()
         self._producer = _producer(cluster, self._log)
-        _connect(self._producer, topic)
+        request_producer_id(self._producer, topic)
 
     def __enter__(self) -> RecordWriter:
         return self
@@ -96,6 +96,7 @@ class RecordWriter:
         """Queue one record; waits while the queue is full."""
         from confluent_kafka import KafkaException
 
+        partition = -1 if record.partition is None else record.partition
         while True:
             try:
                 self._producer.produce(
@@ -104,13 +105,15 @@ class RecordWriter:
                     key=record.key,
                     headers=list(record.headers) or None,
                     on_delivery=self._delivered,
-                    **_placement(record),
+                    partition=partition,
+                    timestamp=record.timestamp_ms or 0,
                 )
             except BufferError:
                 self._serve(self._producer.poll, _QUEUE_POLL_S)
                 continue
             except KafkaException as error:
-                self._failed(writing_error(error.args[0], self._topic), record)
+                failure = writing_error(error.args[0], self._topic)
+                self._note(Delivery(self._topic, partition, -1, failure))
             break
         self._serve(self._producer.poll, 0)
 
@@ -143,10 +146,6 @@ class RecordWriter:
         else:
             self._note(Delivery(self._topic, message.partition(), message.offset()))
 
-    def _failed(self, error: ClientError, record: OutgoingRecord) -> None:
-        partition = -1 if record.partition is None else record.partition
-        self._note(Delivery(self._topic, partition, -1, error))
-
     def _note(self, delivery: Delivery) -> None:
         if delivery.error is None:
             self.delivered_count += 1
@@ -157,7 +156,7 @@ class RecordWriter:
             self._on_delivery(delivery)
 
 
-def _connect(producer: Any, topic: str) -> None:
+def request_producer_id(producer: Any, topic: str) -> None:
     """Get a producer id now, instead of after librdkafka's retry delay of 0.5 to 1 s.
 
     librdkafka asks for the id after a metadata response. The first one comes over the bootstrap
@@ -168,15 +167,6 @@ def _connect(producer: Any, topic: str) -> None:
     with suppress(KafkaException):
         for _ in range(2):
             producer.list_topics(topic, timeout=_CONNECT_S)
-
-
-def _placement(record: OutgoingRecord) -> dict[str, int]:
-    placement = {}
-    if record.partition is not None:
-        placement["partition"] = record.partition
-    if record.timestamp_ms is not None:
-        placement["timestamp"] = record.timestamp_ms
-    return placement
 
 
 def _producer(cluster: Cluster, log: ProducerLog) -> Any:

@@ -175,15 +175,7 @@ def _change(cluster: Cluster, request: Any, versions: Range, verb: str, needed: 
 
 def with_new_topic(cluster: Cluster, call: Callable[[], T]) -> T:
     """Like `Cluster.retry`, also after TOPIC_NOT_FOUND: some brokers may not know the topic yet."""
-
-    def attempt() -> T:
-        try:
-            return call()
-        except ClientError as error:
-            error.retriable |= error.code == TOPIC_NOT_FOUND
-            raise
-
-    return cluster.retry(attempt)
+    return cluster.wire.retry(call, also_after=[TOPIC_NOT_FOUND])
 
 
 def add_partitions(

@@ -169,14 +169,17 @@ class WireClient:
             self._wait(brokers, lambda: responses)
         return responses[0]
 
-    def retry(self, call: Callable[[], T], *, is_repeatable: bool = True) -> T:
-        """See `Cluster.retry`."""
+    def retry(
+        self, call: Callable[[], T], *, is_repeatable: bool = True, also_after: Collection[str] = ()
+    ) -> T:
+        """See `Cluster.retry`. `also_after`: codes of errors that are retriable for this call."""
         timeout_s, may_time_out = self.settings.timeout_s, self._retries_timeouts and is_repeatable
         deadline_s = time.monotonic() + timeout_s
         while True:
             try:
                 return call()
             except ClientError as error:
+                error.retriable |= error.code in also_after
                 if may_time_out and error.code == TIMED_OUT:
                     deadline_s, may_time_out = time.monotonic() + timeout_s, False
                     self._report(f"{error}; trying again")

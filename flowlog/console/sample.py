@@ -13,6 +13,7 @@ from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
 from flowlog.client.committed import Commits, commits_of_groups
+from flowlog.client.direct.rows import grouped
 from flowlog.client.errors import NO_COORDINATOR, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.groups import GroupSummary, list_groups
 from flowlog.client.mismatch import probe
@@ -208,9 +209,7 @@ def _lags(
     cluster: Cluster, sample: Sample, commits: Mapping[str, Commits]
 ) -> dict[str, dict[Partition, Unread]]:
     """For each group, all partitions of the topics in which it has committed."""
-    parts_of: dict[str, list[Partition]] = {}
-    for part in sample.ends:
-        parts_of.setdefault(part.topic, []).append(part)
+    parts_of = grouped((part.topic, part) for part in sample.ends)
     read = {
         group: [part for topic in {p.topic for p in own} for part in parts_of.get(topic, ())]
         for group, own in commits.items()

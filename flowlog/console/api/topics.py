@@ -13,6 +13,7 @@ from flowlog.base.text_values import plural
 from flowlog.client import topics as admin
 from flowlog.client.cluster_admin import PartitionState
 from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.direct.rows import grouped
 from flowlog.client.log_dirs import describe_log_dirs
 from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
@@ -83,9 +84,7 @@ def sizes(
 
 def _partition_sizes(context: Context, parts: Collection[Partition]) -> dict[Partition, int]:
     """Of the largest replica. Empty if a broker does not tell, as the sums would be too low."""
-    numbers: dict[str, list[int]] = {}
-    for part in parts:
-        numbers.setdefault(part.topic, []).append(part.number)
+    numbers = grouped((part.topic, part.number) for part in parts)
     found: dict[Partition, int] = {}
     with suppress(FlowlogError):
         for broker in context.catalog.recent().brokers if parts else ():

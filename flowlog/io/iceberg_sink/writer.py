@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from flowlog.base.backoff import Backoff
 from flowlog.io.arrow import table_of
 from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import layout_of
@@ -26,7 +27,7 @@ from .schemas import arrow_schema, new_schema
 _FORMAT: Final = "flowlog.format"
 """A table that has offsets without this property was written by the release 02b56778."""
 _ATTEMPTS: Final = 8
-_FIRST_PAUSE_S: Final = 0.02
+_BACKOFF_S: Final = Backoff(0.02, 2.56)
 
 
 class IcebergWriter:
@@ -68,7 +69,7 @@ class IcebergWriter:
                 try:
                     self._commit(table, batch, changes)
                 except ConflictError:
-                    time.sleep(random.uniform(0, _FIRST_PAUSE_S * 2**attempt))
+                    time.sleep(random.uniform(0, _BACKOFF_S.pause(attempt + 1)))
                     table = self._load_for(batch)
                     for file in changes.added:  # The offset shows that they are not committed.
                         table.io.delete(file.file_path)

@@ -11,7 +11,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -19,7 +18,7 @@ from flowlog.base.background import new_future
 from flowlog.base.logs import RARELY
 from flowlog.client.cluster import check_bootstrap
 from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
-from flowlog.client.producing import ProducerLog
+from flowlog.client.producing import ProducerLog, request_producer_id
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
 
@@ -85,15 +84,14 @@ class Writer:
         self._thread.join()
 
     def _new_producer(self) -> Any:
-        from confluent_kafka import KafkaException, Producer
+        from confluent_kafka import Producer
 
         check_bootstrap(self._settings)
         self._log = ProducerLog()
         config = self._settings.librdkafka({**SETTINGS, "logger": self._log})
         producer = new_client(Producer, config | _ESSENTIALS)
-        with suppress(KafkaException):  # Otherwise the first record waits for the producer's id.
-            for topic in 2 * [*self._topics[:1]]:
-                producer.list_topics(topic, timeout=CONNECT_S)
+        if self._topics:
+            request_producer_id(producer, self._topics[0])
         return producer
 
     def _run(self) -> None:

@@ -10,7 +10,14 @@ from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.streams.ports import OFFSET_UNKNOWN, Committed, GroupListener, GroupTerms, TopicPart
+from flowlog.streams.ports import (
+    OFFSET_UNKNOWN,
+    Committed,
+    GroupInput,
+    GroupListener,
+    GroupTerms,
+    TopicPart,
+)
 
 from .abandoned_commits import end_abandoned_commits
 from .group_protocol import GroupProtocol, is_waiting_for
@@ -24,7 +31,7 @@ POLL_INTERVAL_MS: Final = 300_000
 OFFSET_BEGINNING: Final = -2
 
 
-class ClusterInput:
+class ClusterInput(GroupInput):
     """The base of a `GroupInput` on a Kafka cluster. Used by the task thread only."""
 
     def __init__(
@@ -48,22 +55,7 @@ class ClusterInput:
     def is_group_waiting(self) -> bool:
         return is_waiting_for(self._quick_cluster, self._group, self.member_id())
 
-    # What a client implements; see `GroupInput`
-
-    def member_id(self) -> str:
-        raise NotImplementedError
-
-    def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
-        raise NotImplementedError
-
-    def pause(self, parts: Collection[TopicPart]) -> None:
-        raise NotImplementedError
-
-    def resume(self, parts: Collection[TopicPart]) -> None:
-        raise NotImplementedError
-
-    def read_again(self, offsets: Mapping[TopicPart, int]) -> None:
-        raise NotImplementedError
+    # What a client implements besides `GroupInput`
 
     def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
         """Read these new partitions, from offsets as in `read_again`."""

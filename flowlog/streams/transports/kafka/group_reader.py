@@ -64,6 +64,8 @@ _SETTINGS: Final = {
 class GroupReader(ClusterInput):
     """A `GroupInput` on librdkafka."""
 
+    last_error_s = -inf
+
     def __init__(
         self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event
     ) -> None:
@@ -75,7 +77,6 @@ class GroupReader(ClusterInput):
         no member id, and the broker accepts commits without one from anybody. With it, the group
         rejects a commit for partitions that it has reassigned (KIP-1251)."""
         self._member_id = ""
-        self.last_error_s = -inf
         self._log = ConsumerLog()
         own = {"group.id": self._group, "error_cb": self._note_error, "logger": self._log}
         check_bootstrap(cluster.settings)

@@ -13,12 +13,12 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
-from threading import Thread
+from functools import partial
 from typing import Any, Final
 from uuid import uuid4
 
+from flowlog.base.background import in_background
 from flowlog.client.cluster import Cluster, check_bootstrap
 from flowlog.client.errors import (
     CANNOT_CONNECT,
@@ -154,7 +154,7 @@ class KafkaSender:
                 else:
                     produce(topic, value, key, partition, failed, None, timestamp_ms)
             except BufferError:
-                self._produce_slowly(topic, value, key, partition, timestamp_ms, headers)
+                self._produce_slowly(topic, partition, (key, value, timestamp_ms, headers, None))
             except Exception as error:
                 refused.append((self._reason(error, topic, row), row))
         self._serve(self._producer.poll, 0)
@@ -178,7 +178,7 @@ class KafkaSender:
             try:
                 produce(topic, value, key, partition, failed, None, timestamp_ms)
             except BufferError:
-                self._produce_slowly(topic, value, key, partition, timestamp_ms, None)
+                self._produce_slowly(topic, partition, row)
             except Exception as error:
                 raise self._reason(error, topic, row) from None
         self._serve(self._producer.poll, 0)
@@ -307,34 +307,18 @@ class KafkaSender:
         self._raise_error()
         return True
 
-    def _produce_slowly(
-        self,
-        topic: str,
-        value: bytes | None,
-        key: bytes | None,
-        partition: int,
-        timestamp_ms: int,
-        headers: Any,
-    ) -> None:
+    def _produce_slowly(self, topic: str, partition: int, row: OutRow) -> None:
+        key, value, timestamp_ms, headers, _ = row
+        produce, failed = self._producer.produce, self._note_error
         while True:
             self._serve(self._producer.poll, 0.05)
             self._raise_error()
             try:
-                self._producer.produce(
-                    topic,
-                    value,
-                    key,
-                    partition,
-                    self._note_error,
-                    None,
-                    timestamp_ms,
-                    headers or [],
-                )
+                produce(topic, value, key, partition, failed, None, timestamp_ms, headers or [])
             except BufferError:
                 self._note_stall()
                 time.sleep(0.005)
             except Exception as error:
-                row = key, value, timestamp_ms, headers, None
                 raise self._reason(error, topic, row) from None
             else:
                 return
@@ -441,18 +425,14 @@ class TransactionalSender(KafkaSender):
         looking. The next producer aborts the transaction.
         """
         self._throttle.wait()
-        producer, outcome = self._producer, Future[None]()
-
-        def send() -> None:
-            try:
-                producer.send_offsets_to_transaction(to_client(offsets), member.membership, _CALL_S)
-                outcome.set_result(None)
-            except Exception as error:
-                outcome.set_exception(error)
-
-        Thread(target=send, name="flowlog-offsets", daemon=True).start()
+        send = partial(
+            self._producer.send_offsets_to_transaction,
+            to_client(offsets),
+            member.membership,
+            _CALL_S,
+        )
         try:
-            outcome.result(STUCK_S)
+            in_background(send, "flowlog-offsets").result(STUCK_S)
         except TimeoutError:
             self._is_broken = True
             raise CommitRefusedError("the group's coordinator does not respond") from None
