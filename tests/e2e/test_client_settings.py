@@ -38,6 +38,7 @@ from flowlog.records.record import iter_records
 from flowlog.security.authority import Authority
 from flowlog.security.sasl import AUTHENTICATE, HANDSHAKE
 from flowlog.streams.errors import RecordTooLargeError
+from flowlog.streams.transports.kafka import sender as kafka_sender
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import (
     CONSUMER_HEARTBEAT,
@@ -214,7 +215,8 @@ def test_an_idle_connection_is_closed(wire):
 
 
 @observes({"socket.timeout.ms": 1000})
-def test_a_request_without_a_response_is_sent_again(wire):
+def test_a_request_without_a_response_is_sent_again(wire, monkeypatch):
+    monkeypatch.setitem(kafka_sender._SETTINGS, "socket.timeout.ms", 300_000)  # Our default.
     times = []
     wire.proxy.record(PRODUCE, timed(wire.proxy.stay_silent, times))
     wire.sender({"request.timeout.ms": 900_000}).send(wire.topic, [row(b"v")], 0)
