@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from flowlog.base.clock import SystemClock
+from flowlog.client.broker_versions import broker_versions
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
 from flowlog.client.committed import Commits, commits_of_groups
@@ -85,6 +86,7 @@ class Sample:
     has_quorum: whether the cluster describes its quorum to this client.
     quorum_due_s: after a denial, when to ask again. Each one is a line in the audit log.
     unreachable: the brokers that accept no connection. Only a controller can fence them.
+    versions: by node id; see `broker_versions`.
     rates: by topic, in offsets per second. Transaction markers have offsets too.
     """
 
@@ -94,6 +96,7 @@ class Sample:
     has_quorum: bool = False
     quorum_due_s: float = 0.0
     unreachable: Collection[int] = ()
+    versions: Mapping[int, str | None] = field(default_factory=dict)
     ends: Mapping[Partition, int] = field(default_factory=dict)
     ends_s: float = 0.0
     rates: Mapping[str, float] = field(default_factory=dict)
@@ -124,6 +127,8 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
     state = ClusterState(catalog.cluster_id, None, catalog.brokers, partitions, ())
     sample = Sample(SystemClock().now_ms(), catalog, state)
     unreachable = sample.unreachable = _unreachable(sample)
+    reached = {b.node_id: b.address for b in catalog.brokers if b.node_id not in unreachable}
+    sample.versions = broker_versions(cluster.wire, reached)
     sample.quorum_due_s = before.quorum_due_s if before else 0.0
     if time.monotonic() >= sample.quorum_due_s:
         with _part(sample, "brokers"):

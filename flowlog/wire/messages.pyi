@@ -1126,7 +1126,8 @@ class describe_cluster:
             include_cluster_authorized_operations: bool
             endpoint_type: int
             include_fenced_brokers: bool
-            def __init__(self, *, include_cluster_authorized_operations: bool = ..., endpoint_type: int = ..., include_fenced_brokers: bool = ...) -> None: ...
+            include_flowlog_version: bool
+            def __init__(self, *, include_cluster_authorized_operations: bool = ..., endpoint_type: int = ..., include_fenced_brokers: bool = ..., include_flowlog_version: bool = ...) -> None: ...
     class response:
         class DescribeClusterBroker:
             broker_id: int
@@ -1144,7 +1145,8 @@ class describe_cluster:
             controller_id: int
             brokers: Sequence[describe_cluster.response.DescribeClusterBroker]
             cluster_authorized_operations: int
-            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ..., endpoint_type: int = ..., cluster_id: str = ..., controller_id: int = ..., brokers: Sequence[describe_cluster.response.DescribeClusterBroker] = ..., cluster_authorized_operations: int = ...) -> None: ...
+            flowlog_version: str
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ..., endpoint_type: int = ..., cluster_id: str = ..., controller_id: int = ..., brokers: Sequence[describe_cluster.response.DescribeClusterBroker] = ..., cluster_authorized_operations: int = ..., flowlog_version: str = ...) -> None: ...
     DescribeClusterRequest = describe_cluster.request.DescribeClusterRequest
     DescribeClusterBroker = describe_cluster.response.DescribeClusterBroker
     DescribeClusterResponse = describe_cluster.response.DescribeClusterResponse

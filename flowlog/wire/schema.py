@@ -105,8 +105,13 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
     "DescribeLogDirsResult": (_own("set_aside", "bytes", 27_000, b""),),
     "DescribeLogDirsRequest": (_own("backup_question", "bytes", 27_000, b""),),
     "DescribeLogDirsResponse": (_own("backup_answer", "bytes", 27_000, b""),),
+    "DescribeClusterRequest": (_own("include_flowlog_version", "bool", 27_000, False),),
+    "DescribeClusterResponse": (_own("flowlog_version", "string", 27_000, ""),),
 }
-"""flowlog's own tagged fields, by struct; see `unread`, `set_aside` and `backup`. Kafka's tags start at 0."""
+"""flowlog's own tagged fields, by struct. Kafka's tags start at 0.
+
+See `unread`, `set_aside`, `backup` and `client.broker_versions`.
+"""
 
 
 def _describe(kio_struct: Any) -> StructSchema:

@@ -5,14 +5,16 @@ import resource
 import socket
 import sys
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
 
+from flowlog import __version__
 from flowlog.base.ports import free_ports
 from flowlog.broker import embedded
+from flowlog.broker.handlers import describe_cluster
 from flowlog.cli.apps import load_app
 from flowlog.cli.doctor import cluster as cluster_checks
 from flowlog.cli.doctor.app import (
@@ -23,6 +25,7 @@ from flowlog.cli.doctor.app import (
     check_waits,
     check_workers,
 )
+from flowlog.client.broker_versions import broker_versions
 from flowlog.client.cluster_admin import (
     Broker,
     ClusterState,
@@ -32,6 +35,7 @@ from flowlog.client.cluster_admin import (
 )
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address, ClientSettings
+from flowlog.client.wire_client import WireClient
 from flowlog.streams.activity.report import (
     STUCK,
     ErrorReport,
@@ -203,6 +207,22 @@ def test_an_advertised_address_that_does_not_answer(doctor, tmp_path):
 # The cluster
 
 
+def test_a_broker_shows_its_own_version_or_that_it_reports_none(doctor, monkeypatch):
+    with embedded.Broker() as broker:
+        for version, words in ("7.8.9", "runs flowlog 7.8.9"), ("", "reports no version"):
+            monkeypatch.setattr(describe_cluster, "__version__", version)
+            code, found = doctor(broker.bootstrap)
+            assert code == 0
+            assert f"broker 1 {words}" in found["broker-version"].message
+
+
+def test_a_broker_that_is_down_does_not_hide_the_versions_of_the_others(flowlog_broker):
+    settings = ClientSettings(flowlog_broker.bootstrap)
+    brokers = {1: settings.addresses()[0], 2: Address("127.0.0.1", free_ports(1)[0])}
+    with closing(WireClient(settings)) as wire:
+        assert broker_versions(wire, brokers) == {1: f"flowlog {__version__}", 2: None}
+
+
 def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeypatch):
     members = tuple(QuorumMember(node, True, 5, 1_000, 1_000, None) for node in (1, 2))
     brokers = tuple(Broker(node, Address("host", node), None, node == 3) for node in (1, 2, 3))
@@ -270,6 +290,7 @@ def test_an_app_through_its_life(doctor, ask, flowlog_broker, tmp_path):
         "1 record failed in invert since the living workers started, the last with ZeroDiv"
     )
     assert found["errors"].command.startswith("flowlog dlq list")
+    assert found["worker-version"].message.endswith(f"runs flowlog {__version__}")
 
     code, found = doctor(bootstrap, code_of("renamed.py", table="totals"))
     assert (code, found["state"].status, found["workers"].status) == (6, "failed", "failed")

@@ -8,6 +8,7 @@ from uuid import uuid4
 
 import pytest
 
+from flowlog import __version__
 from flowlog.cli.main import main
 from flowlog.client.groups import committed_offsets
 from flowlog.client.offsets import Partition
@@ -208,6 +209,7 @@ def test_a_reset_commits_the_plan_that_was_shown_and_only_once(api, cluster, flo
 def test_brokers_replicas_and_the_quorum(api, cluster, thirty):
     shown = api.get("brokers")
     [broker] = shown["brokers"]
+    assert broker["version"] == f"flowlog {__version__}"
     assert (broker["address"], broker["is_controller"]) == (cluster.settings.bootstrap, True)
     assert [member["role"] for member in shown["quorum"]["members"]] == ["leader"]
     assert api.get("broker", id=broker["id"])["directories"][0]["free_bytes"] > 0

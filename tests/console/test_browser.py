@@ -9,6 +9,7 @@ from uuid import uuid4
 import pytest
 from playwright.sync_api import Error, expect
 
+from flowlog import __version__
 from flowlog.base.ports import free_port
 from flowlog.client.groups import committed_offsets
 from flowlog.client.offsets import Partition, last_stable_offsets
@@ -61,7 +62,7 @@ PAGES = {
     "query": ["show tables"],
     "groups": [ODD_NAME, "shop"],
     f"groups/{ODD}": [ODD_NAME, "Oldest unread record", "No members"],
-    "brokers": ["Broker 1", "Metadata quorum", "leader"],
+    "brokers": ["Broker 1", f"flowlog {__version__}", "Metadata quorum", "leader"],
     "brokers?tab=replicas": ["orders"],
     "brokers/1?tab=settings": ["Data directories", "num.partitions"],
     "transactions": ["shop-"],

@@ -1,6 +1,7 @@
 """DescribeCluster (API key 60): the cluster's id, its brokers and its controller.
 
 Versions 0-2. v1 adds the kind of endpoint (only brokers are served here), v2 fenced brokers.
+A tagged field of our own asks for this broker's version; see `client.broker_versions`.
 Source: DescribeClusterRequest.json in apache/kafka; KIP-700, KIP-919.
 """
 
@@ -11,6 +12,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog import __version__
 from flowlog.broker.handlers.common.answers import CLUSTER_OPERATIONS, NOT_REQUESTED
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.wire import messages
@@ -42,6 +44,7 @@ def handle(request: Any, context: RequestContext) -> Any:
         if request.include_cluster_authorized_operations
         else NOT_REQUESTED,
         brokers=tuple(_brokers(context, with_fenced=request.include_fenced_brokers)),
+        flowlog_version=__version__ if request.include_flowlog_version else "",
     )
 
 

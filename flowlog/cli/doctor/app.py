@@ -58,6 +58,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     yield from check_workers(
         activity, "APP" if topology is None else given, inventory.positions != {}
     )
+    yield from check_worker_versions(activity)
     inputs: list[Row] = []
     if inventory.positions:
         notes: list[str] = []
@@ -143,6 +144,14 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
             ready_count += 1
     if ready_count:
         yield Finding("workers", "ok", f"{plural(ready_count, 'worker')} ready")
+
+
+def check_worker_versions(activity: AppActivity) -> Iterator[Finding]:
+    """One finding for each worker that can be read. `check_workers` reports the others."""
+    for worker in activity.workers:
+        if report := worker.report:
+            message = f"the worker at {worker.address} runs flowlog {report.flowlog_version}"
+            yield Finding("worker-version", "ok", message)
 
 
 def check_lag(inputs: Sequence[Row], app: str) -> Finding:

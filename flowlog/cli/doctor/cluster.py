@@ -1,4 +1,4 @@
-"""Checks the cluster: what `flowlog cluster health` does, the clock, and hanging transactions."""
+"""Checks the cluster: what `flowlog cluster health` does, versions, the clock, hanging transactions."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from typing import Final
 from flowlog.base.clock import SystemClock
 from flowlog.cli.text import plural, short_duration
 from flowlog.cli.txn import MAX_TIMEOUT_S
+from flowlog.client.broker_versions import NOT_REPORTED, broker_versions
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import Broker, ClusterAdmin, Problem
+from flowlog.client.settings import Address
 from flowlog.client.transactions import TransactionAdmin
 
 from .findings import NAMES_SHOWN, Finding, guarded, listed
@@ -62,6 +64,19 @@ def _set_aside(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]
         message = f"set-aside: {listed([one.subject for one in found])} ({found[0].detail})"
         hint = "these records are kept, but not served. Export them, then discard their folder"
         yield Finding("set-aside", "failed", message, hint, "flowlog cluster health")
+
+
+def check_broker_versions(cluster: Cluster) -> Iterator[Finding]:
+    """One finding for each broker. Versions may differ, as they do during an upgrade."""
+    brokers = {node: Address(b.host, b.port) for node, b in cluster.metadata().brokers.items()}
+    for node, version in sorted(broker_versions(cluster.wire, brokers).items()):
+        if version is None:
+            yield Finding("broker-version", "skipped", f"cannot ask broker {node} for its version")
+        elif version == NOT_REPORTED:
+            message = f"broker {node} reports no version, like Apache Kafka and flowlog 0.1.0"
+            yield Finding("broker-version", "ok", message)
+        else:
+            yield Finding("broker-version", "ok", f"broker {node} runs {version}")
 
 
 def check_transactions(cluster: Cluster) -> Iterator[Finding]:

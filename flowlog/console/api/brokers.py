@@ -54,6 +54,7 @@ def _broker_rows(sample: Sample) -> list[dict[str, Any]]:
             "id": node,
             "address": broker and str(broker.address),
             "rack": broker and broker.rack,
+            "version": sample.versions.get(node),
             "state": state_of(sample, broker),
             "is_controller": state.quorum is not None and state.quorum.leader == node,
             "leaders": leaders[node],

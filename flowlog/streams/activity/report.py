@@ -131,6 +131,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     """One worker.
 
     run_id: differs after each start, when the counts begin at zero again.
+    flowlog_version: only the releases numbered 0.1.0 leave it out.
     uptime_s: by a monotonic clock; the divisor for rates.
     unready_reason: why `/readyz` fails; "" if it does not.
     topics: how many records it has read of each. Those of repartition topics include time marks.
@@ -146,6 +147,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
 
     app: str
     run_id: str
+    flowlog_version: str = "0.1.0"
     member_id: str = ""
     pid: int = 0
     uptime_s: float = 0.0

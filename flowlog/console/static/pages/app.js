@@ -133,6 +133,7 @@ const WORKER_COLUMNS = [
         ${worker.problem || worker.report?.unready_reason}</p>`,
   },
   { title: "State", cell: (worker) => html`<${State} of=${workerState(worker)} />` },
+  ofReport("flowlog version", (report) => report.flowlog_version),
   ofReport("Up for", (report) => format.duration(report.uptime_s)),
   ofReport("Tasks", (report) => report.tasks.length),
   ofReport("Standbys", (report) => report.standbys),

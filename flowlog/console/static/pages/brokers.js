@@ -43,6 +43,12 @@ const BROKER_COLUMNS = [
     optional: true,
     cell: (broker) => html`<code class="nowrap">${broker.address ?? format.UNKNOWN}</code>`,
   },
+  {
+    title: "Version",
+    hint: "Apache Kafka and flowlog 0.1.0 do not report their version",
+    optional: true,
+    cell: (broker) => html`<span class="nowrap">${broker.version ?? format.UNKNOWN}</span>`,
+  },
   { title: "Rack", optional: true, cell: (broker) => broker.rack ?? format.UNKNOWN },
   { title: "Leads", number: true, cell: (broker) => format.count(broker.leaders) },
   { title: "Replicas", number: true, cell: (broker) => format.count(broker.replicas) },
@@ -158,6 +164,7 @@ export function BrokerPage({ names: [id], query }) {
   const loaded = useApi("broker", { id }, { everyMs: 10_000 });
   const show = (broker) => html`<${Stats} items=${[
     ["Address", broker.address ?? format.UNKNOWN],
+    ["Version", broker.version ?? format.UNKNOWN],
     ["Leads", format.count(broker.leaders)],
     ["Replicas", format.count(broker.replicas)],
     ["Out of sync", format.count(broker.out_of_sync), broker.out_of_sync > 0 && "warn"],

@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
+from flowlog import __version__
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.activity.report import Graph, StepReport, TaskReport, TaskState, WorkerReport
 from flowlog.streams.runtime.readiness import unready_reason
@@ -53,6 +54,7 @@ class Reporter:
         return WorkerReport(
             app=session.topology.app,
             run_id=self._run_id,
+            flowlog_version=__version__,
             member_id=session.links.input.member_id(),
             pid=os.getpid(),
             uptime_s=time.monotonic() - self._started_s,
