@@ -7,6 +7,76 @@ from typing import TYPE_CHECKING, Any
 
 __version__ = "0.2.0"
 
+# The public API. It is spelled out, because type checkers read only a literal list.
+__all__ = [
+    "Aggregate",
+    "Answer",
+    "App",
+    "Batch",
+    "Broker",
+    "Client",
+    "CommandError",
+    "Ctx",
+    "Feed",
+    "GlobalTable",
+    "HistoryEntry",
+    "Outcome",
+    "OutcomeUnknown",
+    "Rec",
+    "Record",
+    "Registry",
+    "Reject",
+    "Resource",
+    "Serde",
+    "State",
+    "StateMap",
+    "Stream",
+    "Table",
+    "Tombstone",
+    "Topic",
+    "VersionConflict",
+    "Window",
+    "Windowed",
+    "WindowedTable",
+    "agg",
+    "avro",
+    "calendar",
+    "changes",
+    "collect",
+    "count",
+    "count_distinct",
+    "custom_windows",
+    "debezium",
+    "debezium_key",
+    "distinct",
+    "dlq",
+    "every",
+    "first",
+    "float64",
+    "hopping",
+    "int32",
+    "int64",
+    "io",
+    "json_schema",
+    "last",
+    "max",
+    "mean",
+    "min",
+    "msgpack",
+    "protobuf",
+    "quantile",
+    "rec",
+    "retry",
+    "serde",
+    "session",
+    "sliding",
+    "sum",
+    "testing",
+    "top",
+    "tracing",
+    "tumbling",
+]
+
 if TYPE_CHECKING:
     from flowlog import io as io
     from flowlog import testing as testing
@@ -157,4 +227,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES, "io", "testing", "tracing"})
+    return sorted({*globals(), *__all__})

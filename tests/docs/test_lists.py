@@ -1,8 +1,9 @@
-"""Pages that list extras, examples or threads list those that exist."""
+"""Pages that list extras, examples, threads or public names list those that exist."""
 
 import re
 import tomllib
 
+import flowlog
 from tests.docs.blocks import DOCS, ROOT
 
 
@@ -29,3 +30,10 @@ def test_the_page_on_threads_names_existing_modules_and_threads():
     source = "".join(path.read_text() for path in (ROOT / "flowlog").rglob("*.py"))
     names = re.findall(r"`(flowlog-[a-z-]+)`", page)
     assert [name for name in names if f'"{name}"' not in source] == []
+
+
+def test_the_public_names_are_those_of_the_reference():
+    page = (DOCS / "reference/python.md").read_text()
+    documented = set(re.findall(r"^### (?:class )?fl\.(\w+)", page, re.MULTILINE))
+    assert sorted(flowlog.__all__) == sorted(documented)
+    assert [name for name in flowlog.__all__ if not hasattr(flowlog, name)] == []

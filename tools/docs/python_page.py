@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import flowlog
-from flowlog import io, testing
+from flowlog import io, testing, tracing
 
 from . import docstrings
 from .markdown import code, fenced, link, table
@@ -36,6 +36,7 @@ SECTIONS: Final = {
     "Writing a connector": ("protocols",),
     "A broker in your process": ("embedded",),
     "Testing": ("testing", "check", "inputs", "checks", "broker_process", "cluster_process"),
+    "Tracing": ("tracing",),
     "Exceptions": ("errors",),
     "Other": (),
 }
@@ -74,6 +75,7 @@ CONSTANTS: Final = {
 def blocks() -> Iterator[str]:
     objects = {f"fl.{name}": getattr(flowlog, name) for name in flowlog._HOMES}
     objects |= {f"fl.testing.{name}": getattr(testing, name) for name in testing._HOMES}
+    objects |= {f"fl.tracing.{name}": getattr(tracing, name) for name in tracing.__all__}
     objects |= {
         f"fl.io.{name}": value
         for name, value in vars(io).items()
@@ -92,8 +94,9 @@ def blocks() -> Iterator[str]:
 
     yield "# Python API"
     yield (
-        "`import flowlog as fl` gives the names that begin with `fl.`. The others are returned by"
-        ' them, or raised. A duration is text with a unit, such as `"10s"`, milliseconds, or a `timedelta`.'
+        "`import flowlog as fl` gives the names that begin with `fl.`, and `flowlog.__all__` lists them."
+        " The other classes on this page are returned or raised by flowlog."
+        ' A duration is text with a unit, such as `"10s"`, milliseconds, or a `timedelta`.'
     )
     yield table(
         ("section", "names"),
