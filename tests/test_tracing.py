@@ -234,4 +234,4 @@ def test_the_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.trace", None)
     with pytest.raises(ConfigError) as raised:
         fl.tracing.enable()
-    assert raised.value.hint == "in flowlog's checkout, run pip install '.[otel]'"
+    assert "extra 'otel' with `pip install 'opentelemetry-api" in raised.value.hint

@@ -37,7 +37,7 @@ from flowlog.streams.control.start_checks import problems
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
-from flowlog.streams.topology.names import application_id, changelog_topic
+from flowlog.streams.topology.names import CRON_SUFFIX, application_id, changelog_topic
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -356,7 +356,9 @@ def problem_rows(
 def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
 
     rows = [("delete", "state", str(path)) for path in plan.state]
-    rows += [("delete", str(kind_of(plan.app, topic)), topic) for topic in plan.topics]
+    for topic in plan.topics:
+        kind = "cron" if topic.endswith(CRON_SUFFIX) else kind_of(plan.app, topic)
+        rows.append(("delete", kind or "topic", topic))
     moved = {part.topic for part in plan.offsets}
     begins = dict.fromkeys(moved, position) | dict.fromkeys(plan.skipped, "end")
     rows += [(f"read from {begins.get(topic, 'start')}", "source", topic) for topic in plan.sources]

@@ -156,6 +156,8 @@ class Options:
         # A refused connection is reported once, as the command's error; librdkafka repeats it.
         librdkafka = logging.CRITICAL if verbosity == 0 else level
         logging.getLogger("flowlog.client.librdkafka").setLevel(librdkafka)
+        # `flowlog dev` reports changed files itself.
+        logging.getLogger("watchfiles").setLevel(max(level, logging.WARNING))
 
     def use_color(self) -> bool:
         """Whether to colour what goes to standard output."""

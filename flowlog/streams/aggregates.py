@@ -123,7 +123,7 @@ def count_distinct(of: Of) -> Column:
     """The approximate number of distinct values, in about 4 kB of state at most (HyperLogLog).
 
     The standard error is 1.6 %. The same values give the same count, in any order and process.
-    It needs `pip install '.[sketches]'` in flowlog's checkout.
+    It needs flowlog's extra `sketches`.
     """
     return Column("count_distinct", of)
 

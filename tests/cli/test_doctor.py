@@ -36,6 +36,7 @@ from flowlog.client.cluster_admin import (
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import WireClient
+from flowlog.records import native
 from flowlog.streams.activity.report import (
     STUCK,
     ErrorReport,
@@ -99,6 +100,13 @@ def test_a_library_that_does_not_load_ends_the_checks(doctor, monkeypatch):
     code, found = doctor(closed_port())
     assert (code, found["libraries"].command) == (6, "pip install --force-reinstall rocksdict")
     assert found["connection"].status == "skipped"
+
+
+def test_a_missing_native_codec_is_a_warning_with_its_cause(doctor, monkeypatch):
+    monkeypatch.setattr(native, "codec", None)
+    monkeypatch.setattr(native, "why_missing", "it was not built")
+    found = doctor(closed_port())[1]["native-codec"]
+    assert (found.status, found.message) == ("warning", "it was not built")
 
 
 def test_only_strict_fails_on_a_warning(doctor, flowlog_broker, monkeypatch):

@@ -105,7 +105,6 @@ def test_a_query_holds_up_no_page_and_ends_when_its_browser_leaves(api, processe
 def test_without_the_extra_the_error_says_how_to_install_it(api, tmp_path, monkeypatch):
     (tmp_path / "duckdb.py").write_text("raise ModuleNotFoundError('No module named duckdb')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
-    assert (
-        api.post("query", 400, sql="select 1")["hint"]
-        == "in flowlog's checkout, run pip install '.[duckdb]'"
+    assert api.post("query", 400, sql="select 1")["hint"].startswith(
+        "install flowlog's extra 'duckdb' with `pip install 'duckdb"
     )

@@ -1,5 +1,6 @@
 """A cron on real workers, through a rebuild and a reset."""
 
+import json
 import subprocess
 import sys
 from contextlib import closing
@@ -63,5 +64,7 @@ def test_no_tick_runs_in_both_versions_and_no_topic_is_left(flowlog_broker, tmp_
     assert list(versions) == sorted(versions)
     assert list(times) == sorted(set(times)) == [*map(int, calls.read_text().split())]
 
-    subprocess.run([*program, "reset", "clock.v2", "-y"], cwd=tmp_path, check=True)
+    reset = [*program, "reset", "clock.v2", "-y", "-o", "json"]
+    plan = json.loads(subprocess.check_output(reset, cwd=tmp_path))
+    assert {"action": "delete", "kind": "cron", "name": "clock.v2-tick-cron"} in plan
     assert cron_topics() == set()

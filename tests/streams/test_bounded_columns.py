@@ -166,7 +166,7 @@ def test_a_missing_package_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "datasketch", None)
     with pytest.raises(ConfigError, match="datasketch") as raised:
         pages_app()
-    assert ".[sketches]" in raised.value.hint
+    assert "extra 'sketches' with `pip install 'datasketch" in raised.value.hint
 
 
 def test_the_packages_are_imported_only_when_used():

@@ -34,6 +34,7 @@ def check_programs() -> Iterator[Finding]:
     python = f"Python {platform.python_version()} on {platform.system()} {platform.machine()}"
     yield Finding("platform", "ok", f"flowlog {flowlog.__version__}, {python}")
     yield from _libraries()
+    yield _native_codec()
     yield _open_files()
 
 
@@ -49,7 +50,20 @@ def _libraries() -> Iterator[Finding]:
             yield Finding("libraries", "failed", message, "install it again", command)
     if is_complete:
         version = import_module("confluent_kafka").libversion()[0]
-        yield Finding("libraries", "ok", f"librdkafka {version}, RocksDB and the codecs load")
+        message = f"librdkafka {version}, RocksDB and the other compiled libraries load"
+        yield Finding("libraries", "ok", message)
+
+
+def _native_codec() -> Finding:
+    from flowlog.records import native
+
+    if native.codec is not None:
+        return Finding("native-codec", "ok", "the native codec loads")
+    hint = (
+        "without it, workers are slower and brokers check large batches less thoroughly."
+        " The build also needs Python's headers; give pip --force-reinstall --no-cache-dir"
+    )
+    return Finding("native-codec", "warning", native.why_missing, hint)
 
 
 def _open_files() -> Finding:

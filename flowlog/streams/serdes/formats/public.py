@@ -82,7 +82,7 @@ def avro(
     subject: str | None = None,
     register: bool = True,
 ) -> Serde[T]:
-    """Avro with a schema registry. It needs `pip install '.[avro]'` in flowlog's checkout.
+    """Avro with a schema registry. It needs flowlog's extra `avro`.
 
     Args:
         schema: the schema to write and to resolve to, as JSON; derived from the type unless given.
@@ -109,7 +109,7 @@ def avro(
 def protobuf(kind: type[T], *, subject: str | None = None, register: bool = True) -> Serde[T]:
     """Protobuf with a schema registry, for a class that protoc has generated.
 
-    It needs `pip install '.[protobuf]'` in flowlog's checkout. The options are those of `fl.avro`.
+    It needs flowlog's extra `protobuf`. The options are those of `fl.avro`.
     """
     require_library("PROTOBUF", "fl.protobuf")
     from .protobuf import codec
@@ -131,7 +131,7 @@ def json_schema(
 ) -> Serde[T]:
     """JSON with a JSON Schema in a schema registry.
 
-    It needs `pip install '.[jsonschema]'` in flowlog's checkout. The options are those of `fl.avro`.
+    It needs flowlog's extra `jsonschema`. The options are those of `fl.avro`.
     """
     require_library("JSON", "fl.json_schema")
     from .json_schema import codec, schema_text, type_of_schema
