@@ -1,4 +1,4 @@
-# Sourced by the scripts whose tests need other projects' programs.
+# Sourced by the scripts that need other projects' programs.
 
 # conda_install FOLDER PROGRAM PACKAGE...: install from conda-forge, unless the folder has the program.
 conda_install() {
@@ -6,7 +6,7 @@ conda_install() {
   shift 2
   [[ -x $folder/bin/$program ]] && return
   command -v micromamba > /dev/null || {
-    echo "these tests need $*, or micromamba to install that" >&2
+    echo "this script needs $*, or micromamba to install that" >&2
     exit 2
   }
   micromamba create --yes --quiet --prefix "$folder" --channel conda-forge "$@"
