@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-__version__ = "0.2.0"
+from flowlog.base.version import __version__ as __version__
 
 # The public API. It is spelled out, because type checkers read only a literal list.
 __all__ = [

@@ -42,7 +42,7 @@ PAGES = {
     "apps": ["shop", "running"],
     "apps/shop": ["check-fraud", "invoices", "Steps", "since the living workers started"],
     "apps/shop?tab=tasks": ["Waits for"],
-    "apps/shop?tab=workers": ["127.0.0.1:"],
+    "apps/shop?tab=workers": ["127.0.0.1:", __version__],
     "apps/shop?tab=lag": ["Oldest unread record"],
     "apps/shop?tab=errors": [f"ValueError: negative price: {MARKUP}"],
     "apps/shop?tab=letters": [f"ValueError: negative price: {MARKUP}"],

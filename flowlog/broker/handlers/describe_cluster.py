@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog import __version__
+from flowlog.base.version import __version__
 from flowlog.broker.handlers.common.answers import CLUSTER_OPERATIONS, NOT_REQUESTED
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.wire import messages

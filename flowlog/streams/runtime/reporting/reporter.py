@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
-from flowlog import __version__
+from flowlog.base.version import __version__
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.activity.report import Graph, StepReport, TaskReport, TaskState, WorkerReport
 from flowlog.streams.runtime.readiness import unready_reason
