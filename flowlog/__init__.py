@@ -5,8 +5,6 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from flowlog.base.version import __version__ as __version__
-
 # The public API. It is spelled out, because type checkers read only a literal list.
 __all__ = [
     "Aggregate",
@@ -81,6 +79,7 @@ if TYPE_CHECKING:
     from flowlog import io as io
     from flowlog import testing as testing
     from flowlog import tracing as tracing
+    from flowlog.base.version import __version__ as __version__
     from flowlog.broker.embedded import Broker as Broker
     from flowlog.registry.client import Registry as Registry
     from flowlog.running.app import App as App
@@ -216,6 +215,8 @@ def __getattr__(name: str) -> Any:
     """The public names, imported when they are first used: `import flowlog` itself is quick."""
     if name in ("io", "testing", "tracing"):
         return import_module(f"flowlog.{name}")
+    if name == "__version__":
+        return import_module("flowlog.base.version").__version__
     if name not in _HOMES:
         raise AttributeError(f"module 'flowlog' has no attribute {name!r}")
     from flowlog.base.platforms import naming_platform
@@ -227,4 +228,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *__all__, "__version__"})
