@@ -42,7 +42,7 @@ PAGES = {
     "apps": ["shop", "running"],
     "apps/shop": ["check-fraud", "invoices", "Steps", "since the living workers started"],
     "apps/shop?tab=tasks": ["Waits for"],
-    "apps/shop?tab=workers": ["127.0.0.1:", __version__],
+    "apps/shop?tab=workers": ["127.0.0.1:"],
     "apps/shop?tab=lag": ["Oldest unread record"],
     "apps/shop?tab=errors": [f"ValueError: negative price: {MARKUP}"],
     "apps/shop?tab=letters": [f"ValueError: negative price: {MARKUP}"],
@@ -62,7 +62,7 @@ PAGES = {
     "query": ["show tables"],
     "groups": [ODD_NAME, "shop"],
     f"groups/{ODD}": [ODD_NAME, "Oldest unread record", "No members"],
-    "brokers": ["Broker 1", f"flowlog {__version__}", "Metadata quorum", "leader"],
+    "brokers": ["Broker 1", "Metadata quorum", "leader"],
     "brokers?tab=replicas": ["orders"],
     "brokers/1?tab=settings": ["Data directories", "num.partitions"],
     "transactions": ["shop-"],
@@ -166,6 +166,12 @@ def test_every_page_shows_its_data_as_text_and_fits_the_screen(tab):
             tab.press("Details")
             expect(tab.page.locator("tr.detail")).to_be_visible()
             tab.shows()
+
+
+def test_a_wide_screen_shows_the_versions_of_brokers_and_workers(tab):
+    for place in "brokers", "apps/shop?tab=workers":
+        tab.open(place)
+        expect(tab.page.get_by_role("cell", name=__version__)).to_be_visible()
 
 
 @both_widths
