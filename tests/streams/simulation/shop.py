@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import flowlog as fl
 from flowlog.streams.connectors.protocols import Chunk, SinkInfo, SourceInfo
 from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.topology.names import types_topic
 from flowlog.testing.workers import WorkerSimulation
 
 USERS = "ada", "bob", "cy"
@@ -120,8 +121,9 @@ class Shop:
         return [one for one in self.letters.read() if one.app == app and not one.is_settled]
 
     def own_topics(self):
-        """The versions that have any."""
-        names = (one for one in self.simulation.cluster.topics if one.endswith(("log", "tion")))
+        """The versions that have any. All versions share the topic of the types."""
+        topics = set(self.simulation.cluster.topics) - {types_topic("shop")}
+        names = (one for one in topics if one.endswith(("log", "tion")))
         return {name.partition("-")[0] for name in names}
 
     def check_totals(self, app, *, without=()):
