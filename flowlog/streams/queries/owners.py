@@ -43,6 +43,12 @@ class Owners:
         position = self._positions.get(task_id)
         return None if position is None else position.owner
 
+    def has_moved(self, task_id: TaskId) -> bool:
+        """Refresh, and return whether the task has another owner than the cached one."""
+        cached = self.get(task_id)
+        self.refresh()
+        return self.get(task_id) != cached
+
     def addresses(self) -> set[str]:
         """All workers that are known."""
         return {position.owner for position in self._positions.values()} - {""}

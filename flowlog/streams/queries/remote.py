@@ -118,6 +118,7 @@ class RoutedTables(LocalTables):
     def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
         """Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses."""
         deadline_s = time.monotonic() + options.wait_s
+        owners, has_refreshed = self._worker.owners, False
         while True:
             try:
                 return self._read_own(query, partition, stale_ok=options.stale_ok)
@@ -129,10 +130,16 @@ class RoutedTables(LocalTables):
             found = self._query_others(options, query, partition, deadline_s - time.monotonic())
             if isinstance(found, Page):
                 return found
-            if time.monotonic() + PAUSE_S >= deadline_s:
+            if time.monotonic() + PAUSE_S < deadline_s:
+                time.sleep(PAUSE_S)
+                owners.refresh()
+                has_refreshed = True
+                continue
+            # Even a query that does not wait must notice that the cached owner is out of date.
+            task_id = TaskId(self.node(query.table)[0].number, partition)
+            if has_refreshed or not owners.has_moved(task_id):
                 raise self._unavailable_error(options, query, partition, found)
-            time.sleep(PAUSE_S)
-            self._worker.owners.refresh()
+            has_refreshed = True
 
     def _read_own(
         self, query: Query, partition: int, *, stale_ok: bool, may_ask: bool = True

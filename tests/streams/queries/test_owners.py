@@ -12,6 +12,8 @@ import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries import owners as module
+from flowlog.streams.queries import remote
+from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.owners import LEASE_S, Owners
 from flowlog.streams.queries.query import Page, Query
 from flowlog.streams.queries.remote import Forwarded, RoutedTables
@@ -37,6 +39,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Any:
     world.ask = lambda **options: RoutedTables(worker).answer(
         Forwarded("shop", "", 0, Query("counts"), **options)
     )
+    world.worker = worker
     return world
 
 
@@ -69,3 +72,15 @@ def test_a_worker_that_is_cut_off_stops_answering_unless_stale_is_ok(
     world.positions.side_effect = None
     world.now_s += 1
     assert world.ask().lag is None
+
+
+@pytest.mark.parametrize("former", ["here:1", "dead:1", ""])
+def test_a_query_that_does_not_wait_finds_a_task_that_has_moved(world, monkeypatch, former):
+    page = Page([])
+    monkeypatch.setattr(remote, "query_worker", lambda _, to, *__: page if to == "heir:1" else "no")
+    world.worker.configure_mock(running=dict, own_address="here:1")
+    world.positions.return_value = {("clicks", 0): TaskPosition(owner=former)}
+    world.owners.refresh()
+    world.positions.return_value = {("clicks", 0): TaskPosition(owner="heir:1")}
+    world.now_s += 1
+    assert RoutedTables(world.worker)._read(ReadOptions(wait_s=0), Query("counts"), 0) is page
