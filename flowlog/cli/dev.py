@@ -15,7 +15,6 @@ import click
 
 import flowlog
 from flowlog.base.logs import relay, say
-from flowlog.base.ports import free_port
 from flowlog.cli.processes.children import (
     ChildExited,
     ChildLine,
@@ -203,7 +202,7 @@ def _serve_registry(bootstrap: str, stack: ExitStack) -> str:
 
     store = stack.enter_context(closing(Store(Cluster(ClientSettings(bootstrap=bootstrap)))))
     # It has no login, like the broker that it stores its schemas in.
-    server = WebServer(f"127.0.0.1:{free_port(REGISTRY_PORT)}", access=HttpSettings())
+    server = WebServer(f"127.0.0.1:{REGISTRY_PORT}+", access=HttpSettings())
     stack.callback(server.stop)
     server.start(RegistryApp(store))
     return server.url
