@@ -43,6 +43,7 @@ from flowlog.wire import messages
 from tests.e2e.broker_proxy import (
     CONSUMER_HEARTBEAT,
     FETCH,
+    FIND_COORDINATOR,
     HEARTBEAT,
     INIT_PRODUCER_ID,
     JOIN_GROUP,
@@ -303,11 +304,19 @@ def test_records_come_from_the_replica_that_the_leader_names(wire, flowlog_broke
         ]
         return response
 
+    def with_leader_as_coordinator(_request, send):
+        """librdkafka also takes a broker's address from this response, whichever node sends it."""
+        response = send()
+        for node in getattr(response, "coordinators", None) or [response]:
+            node.port = int(wire.proxy.bootstrap.split(":")[1])
+        return response
+
     def redirect(one):
         one.records, one.preferred_read_replica = b"", 77
 
     with closing(BrokerProxy(flowlog_broker.bootstrap)) as follower:
-        wire.proxy.rules[METADATA] = follower.rules[METADATA] = with_follower
+        for proxy in wire.proxy, follower:
+            proxy.rules |= {METADATA: with_follower, FIND_COORDINATOR: with_leader_as_coordinator}
         wire.fill(b"a")
         asked, reader = wire.proxy.record(FETCH, changing_rows(redirect)), wire.reader()
         assert reader.read_to(wire.part, 1) == [(0, b"a")]
