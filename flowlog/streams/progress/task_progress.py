@@ -312,6 +312,16 @@ class TaskProgress:
             self._finished_s = now_s
             self.needs_commit |= self.marks.repeat()
 
+    def tables_needed_by(self, topic: str, messages: Sequence[Any]) -> Collection[str]:
+        """The inputs whose rows new records from a repartition topic may be joined with.
+
+        Rows that can cause more such records are left out, or a rebuild might never finish.
+        """
+        plan, new = self._plan, self.inputs[topic].only_new(messages)
+        if topic not in plan.reads or topic in plan.tables or all(m.key() is None for m in new):
+            return ()
+        return plan.lookups if plan.reads[topic].is_in_loop else plan.tables
+
     def _keeps_up(self, polls: Polls, now_s: float) -> bool:
         topics = self.inputs.unfinished()
         ends = polls.ends(self._plan.task, [t for t in topics if self.inputs[t].is_fetched])

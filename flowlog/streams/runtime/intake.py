@@ -53,6 +53,7 @@ class Intake:
         is_sample_due = now_s >= self._next_sample_s
         if is_sample_due:
             self._check_leaders(now_s)
+        has_new_limits = self._admit_rows_for(polled)
         fetched = polled.batches
         polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
         for part, messages in fetched.items():
@@ -79,7 +80,7 @@ class Intake:
             if self._guard.will_admit_more(part):
                 task.progress.inputs[part[0]].note_more()
             self._maybe_pause(task, part, self._held_load(task, part))
-        if is_sample_due or self._guard.role != self._role:
+        if is_sample_due or has_new_limits or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
             for task in self._tasks.running.values():
                 self._sample_ends(task, now_s)
@@ -151,6 +152,23 @@ class Intake:
 
     def _task_of(self, part: TopicPart) -> Task | None:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
+
+    def _admit_rows_for(self, polled: Polled) -> bool:
+        """At a rebuild's switch, have joins read their tables for the records that still arrive.
+
+        The task that sent such a record may have stopped later than the task that joins it. Returns
+        whether a limit may have moved.
+        """
+        if not (self._guard.role.is_live and self._guard.role.drain_request):
+            return False
+        tables = {
+            (table, task.partition)
+            for part, messages in polled.batches.items()
+            if (task := self._task_of(part))
+            for table in task.progress.tables_needed_by(part[0], messages)
+        }
+        self._guard.stop_at_current_ends(tables)
+        return bool(tables)
 
     def _check_leaders(self, now_s: float) -> None:
         """Tell the tasks which of their partitions the client cannot fetch."""

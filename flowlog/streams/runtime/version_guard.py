@@ -363,7 +363,12 @@ class VersionGuard:
         If each topic stopped wherever it was, one would be ahead of the records that the other leaves
         to the new version.
         """
-        parts = [Partition(*part) for part in self.running_parts() if part[0] in self._sources]
+        self._stop_offsets = {}
+        self.stop_at_current_ends(self.running_parts())
+
+    def stop_at_current_ends(self, inputs: Collection[TopicPart]) -> None:
+        """Let the finishing live version read all that these partitions hold now."""
+        parts = [Partition(*part) for part in inputs if part[0] in self._sources]
         try:
             ends = self._admin.end_offsets(parts) if parts else {}
         except ClientError as error:
@@ -371,7 +376,7 @@ class VersionGuard:
                 "stops reading at once, so records at the switch may be out of order: %s", error
             )
             ends = {}
-        self._stop_offsets = {(part.topic, part.number): end for part, end in ends.items()}
+        self._stop_offsets |= {(part.topic, part.number): end for part, end in ends.items()}
 
     def _maybe_resume(self) -> None:
         if self._clock.monotonic_s() < self._draining_since_s + DRAIN_TIMEOUT_S:

@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
+from flowlog.streams.control.logs import VersionLog
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 
@@ -56,3 +57,44 @@ def test_an_update_that_both_versions_hold_back_is_written_once(kind):
     found = updates(WINDOWS[kind], is_rebuilt=True, records=[(b"z", 1), (b"a", 2)])
     assert found
     assert len(found) == len(set(found))
+
+
+def priced_orders(version):
+    app = fl.App("prices", version=version, partitions=1)
+    orders = app.topic("orders", value=int).repartition(name="moved")
+    prices = app.table("prices", value=int)
+
+    @app.join(orders, prices, history="1h", to=app.topic("out", value=int))
+    def priced(order: int, price: int) -> int:
+        return price
+
+    return app
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_join_gets_its_rows_although_a_commit_is_refused_at_the_switch(seed):
+    """Orders are on their way to the join, whose task starts again from its last commit."""
+    faults = Faults(slows_workers=False)
+    with closing(WorkerSimulation(priced_orders(1), seed, faults=faults)) as simulation:
+        prices, versions = [], VersionLog(simulation.admin, "prices")
+
+        def sell():
+            prices.append(price := b"%d" % len(prices))
+            simulation.write("prices", (b"a", price, 10 * len(prices), None, None))
+            simulation.write("orders", (b"a", b"1", 10 * len(prices) + 1, None, None))
+
+        simulation.start_workers(2)
+        sell()
+        simulation.settle()
+        command = simulation.command(commands.rebuild(simulation, priced_orders(2)))
+        while versions.refresh().step != "stopping":
+            assert len(prices) < 1_000, "the new version does not catch up"
+            sell()
+            simulation.run_for(0.02)
+        simulation.fail_next_commit("is refused")
+        for _ in range(20):
+            sell()
+            simulation.run_for(0.02)
+        simulation.finish(command)
+        simulation.settle()
+        assert [one.value() for one in simulation.cluster.read("out")] == prices
