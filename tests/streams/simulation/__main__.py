@@ -13,14 +13,31 @@ def first_problem(name, seed_count):
         return next(filter(None, map(problem, range(seed_count))), "")
 
 
+def best_seed(name, seed_count):
+    """The seed whose app shows the bug in most of ten schedules. Half of them are enough."""
+    hits = {}
+    with BUGS[name].planted():
+        for seed in filter(problem, range(seed_count)):
+            hits[seed] = sum(bool(problem(seed, schedule)) for schedule in range(1, 11))
+            if hits[seed] >= 5:
+                break
+    best = max(hits, key=hits.get, default=None)
+    return f"{name}: seed={best} finds it in {hits.get(best, 0)} of 10 schedules"
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
     parser.add_argument("--replay", type=int, metavar="SEED")
     parser.add_argument("--planted", action="store_true", help="the first seed to find each bug")
+    parser.add_argument("--schedule", type=int, default=0, help="with --replay")
+    parser.add_argument("--refresh", choices=BUGS, metavar="BUG", help="a seed for planted.py")
     options = parser.parse_args()
+    if options.refresh:
+        print(best_seed(options.refresh, options.seeds))
+        sys.exit()
     if options.replay is not None:
-        print(outcome := run(options.replay))
+        print(outcome := run(options.replay, schedule=options.schedule))
         sys.exit(bool(outcome.differences))
     with Pool() as pool:
         if options.planted:

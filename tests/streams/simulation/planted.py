@@ -2,19 +2,44 @@
 
 import inspect
 import textwrap
+from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pkgutil import resolve_name
+
+from tests.streams.simulation.runs import problem
+from tests.streams.simulation.stalls import reader_was_away, stall_problem, writer_starts_late
+
+SCHEDULES_MAX = 60
+APP_SEEDS = range(9, 1_000)
 
 
 @dataclass(frozen=True)
 class Bug:
-    """`seed`: one that has found it. The search starts there. None: no seed is known."""
+    """A bug, and where to look for it.
+
+    Any change to the workers shifts the timing and faults of a seed, but not its app and input. So
+    the search keeps the app, and tries many schedules.
+
+    seed: its app shows the bug in many schedules; `--refresh` finds one. None: try many apps.
+    stall: a drive of `stalls`, for a bug that too few random schedules show.
+    is_found: false if no known run shows the bug.
+    """
 
     function: str
     right: str
     wrong: str
-    seed: int | None = 9
+    seed: int | None = None
+    stall: Callable | None = None
+    is_found: bool = True
+
+    def trials(self):
+        """The runs to try. Each returns what went wrong, or ""."""
+        if self.seed is None and self.stall is None:
+            return [partial(problem, seed) for seed in APP_SEEDS]
+        run = partial(stall_problem, self.stall) if self.stall else partial(problem, self.seed)
+        return [partial(run, schedule) for schedule in range(SCHEDULES_MAX)]
 
     def compiled(self):
         """The function, and its code with the bug. Fails if the right code is gone."""
@@ -59,25 +84,29 @@ BUGS = {
         10,
     ),
     "a restore ends after its first batch": Bug(
-        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end", 6
+        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end", 15
     ),
     "a task resumes although another worker has run it": Bug(
         "runtime.tasks.task_set:TaskSet._start",
         "suspended.committed_offsets == offsets",
         "True",
-        None,
+        is_found=False,
     ),
     # Progress
     "stale marks are trusted": Bug(
-        "runtime.tasks.backlogs:detect_backlogs", "doubt(behind, ", "doubt((), ", 85
+        "runtime.tasks.backlogs:detect_backlogs",
+        "doubt(behind, ",
+        "doubt((), ",
+        stall=writer_starts_late,
     ),
     "an idle mark is trusted although later marks are unread": Bug(
-        "progress.writers:Writers.catch_up_to", "= end_offset", "= 0", 172
+        "progress.writers:Writers.catch_up_to", "= end_offset", "= 0", stall=reader_was_away
     ),
     "an open transaction counts as the end of the input": Bug(
         "progress.input_progress:InputProgress.sample",
         "high_watermark if limit is None else min(high_watermark, limit)",
         "0",
+        31,
     ),
     "a commit forgets which writer's records are processed": Bug(
         "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
@@ -86,5 +115,6 @@ BUGS = {
         "progress.writers:Writers._sum_up",
         "self.until_ms = until_ms",
         "self.until_ms = max(row.until_ms for row in self.rows)",
+        9,
     ),
 }

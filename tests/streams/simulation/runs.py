@@ -89,11 +89,15 @@ DRIVES = {
 TURNS = (backlog, live_with_faults, backlog, live, backlog, live_with_faults, rebuild)
 
 
-def run(seed, drive=None):
-    """Load the tables, drive the input through the app, and close all windows."""
+def run(seed, drive=None, schedule=0):
+    """Load the tables, drive the input through the app, and close all windows.
+
+    Another `schedule` gives the same app and input with other timing and faults.
+    """
     drive = drive or TURNS[seed % len(TURNS)]
     app = accepted_app(seed, DRIVES[drive])
-    with Warnings() as warnings, closing(WorkerSimulation(app.app, seed)) as simulation:
+    fault_seed = seed + (schedule << 32)
+    with Warnings() as warnings, closing(WorkerSimulation(app.app, fault_seed)) as simulation:
         pick = simulation.random
         write(simulation, app.first)
         simulation.start_workers(pick.randint(1, 3))
@@ -115,10 +119,10 @@ def run(seed, drive=None):
         return Outcome(app, simulation, list(app.differences(read)), list(warnings))
 
 
-def problem(seed):
+def problem(seed, schedule=0):
     """What went wrong with this seed; "" if nothing did."""
     try:
-        differences = run(seed).differences
+        differences = run(seed, schedule=schedule).differences
     except Exception as error:
         differences = [repr(error)]
-    return f"seed {seed}: {differences[0]}" if differences else ""
+    return f"seed {seed}, schedule {schedule}: {differences[0]}" if differences else ""

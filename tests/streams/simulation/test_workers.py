@@ -41,11 +41,13 @@ def test_the_seeds_cover_every_fault():
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name):
     bug = BUGS[name]
-    if bug.seed is None:
+    if not bug.is_found:
         bug.compiled()
         pytest.xfail("no seed finds this bug")
     with bug.planted():
-        seed = next(filter(problem, [*range(bug.seed, 1_000), *range(bug.seed)]))
-        found = problem(seed)
+        for trial in bug.trials():
+            if found := trial():
+                break
+    assert found, f"choose another seed: python -m tests.streams.simulation --refresh {name!r}"
     assert not found.partition(": ")[2].startswith(("AttributeError", "NameError", "TypeError"))
-    assert not problem(seed)
+    assert not trial(), "this run goes wrong without the planted bug too"
