@@ -60,7 +60,7 @@ def test_an_update_that_both_versions_hold_back_is_written_once(kind):
 
 
 def priced_orders(version):
-    app = fl.App("prices", version=version, partitions=1)
+    app = fl.App("prices", version=version, partitions=2)
     orders = app.topic("orders", value=int).repartition(name="moved")
     prices = app.table("prices", value=int)
 
@@ -71,17 +71,19 @@ def priced_orders(version):
     return app
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_a_join_gets_its_rows_although_a_commit_is_refused_at_the_switch(seed):
-    """Orders are on their way to the join, whose task starts again from its last commit."""
+@pytest.mark.parametrize("late_worker", range(2))
+def test_a_join_gets_its_rows_although_one_worker_stops_later(late_worker):
+    """Both workers read orders, and one of them joins them all."""
     faults = Faults(slows_workers=False)
-    with closing(WorkerSimulation(priced_orders(1), seed, faults=faults)) as simulation:
+    with closing(WorkerSimulation(priced_orders(1), 0, faults=faults)) as simulation:
         prices, versions = [], VersionLog(simulation.admin, "prices")
 
         def sell():
             prices.append(price := b"%d" % len(prices))
             simulation.write("prices", (b"a", price, 10 * len(prices), None, None))
-            simulation.write("orders", (b"a", b"1", 10 * len(prices) + 1, None, None))
+            simulation.write(
+                "orders", (b"a", b"1", 10 * len(prices) + 1, None, None), len(prices) % 2
+            )
 
         simulation.start_workers(2)
         sell()
@@ -90,11 +92,11 @@ def test_a_join_gets_its_rows_although_a_commit_is_refused_at_the_switch(seed):
         while versions.refresh().step != "stopping":
             assert len(prices) < 1_000, "the new version does not catch up"
             sell()
-            simulation.run_for(0.02)
-        simulation.fail_next_commit("is refused")
+            simulation.run_for(0.1)
+        simulation._slots[late_worker].due_s += 2
         for _ in range(20):
             sell()
-            simulation.run_for(0.02)
+            simulation.run_for(0.1)
         simulation.finish(command)
         simulation.settle()
-        assert [one.value() for one in simulation.cluster.read("out")] == prices
+        assert sorted(one.value() for one in simulation.cluster.read("out")) == sorted(prices)
