@@ -54,7 +54,9 @@ def idle_worker() -> Any:
     shop = fl.App("shop")
     shop.topic("clicks", value=str).count(name="counts")
     owners = SimpleNamespace(
-        get=lambda task_id: "dead:1", addresses=lambda: {"dead:1", "heir:2"}, ask=lambda: None
+        get=lambda task_id: "dead:1",
+        addresses=lambda: {"dead:1", "heir:2"},
+        has_moved=lambda _: False,
     )
     return SimpleNamespace(
         topology=shop.topology(),
