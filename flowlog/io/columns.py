@@ -82,6 +82,15 @@ class Layout:
     key_count: int
     tuple_of: Callable[[SinkRow], tuple[Any, ...]]
 
+    @property
+    def may_have_equal_keys(self) -> bool:
+        """Whether keys with different bytes can have equal values; see `equal_keys`."""
+        return any(
+            one.kind in ("decimal", "datetime", "time") or one.type.kind == "union"
+            for one in self.columns[: self.key_count]
+            if one.type is not _INSTANT
+        )
+
 
 class _Cell(NamedTuple):
     """A column, the expression that reads it from `k`, `key`, `v` or `row`, and what converts that."""

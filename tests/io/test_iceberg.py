@@ -227,3 +227,15 @@ def test_a_warehouse_on_s3_is_upserted(tmp_path):
 @pytest.mark.parametrize("table", [False, True], ids=["stream", "table"])
 def test_each_record_is_there_once_after_twenty_kills(lake, table):
     check_kills(lake, table=table, records=100_000, kills=20)
+
+
+def test_two_keys_of_the_app_do_not_share_a_row(tmp_path, caplog):
+    properties = {"uri": f"sqlite:///{tmp_path}/catalog", "warehouse": tmp_path.as_uri()}
+    sink = fl.io.iceberg("lake", "shop.rates", properties=properties)
+    with sink.open(run_of(key_type=Decimal, is_table=True)) as writer:
+        writer.write(batch_of(None, [(Decimal("10.5"), 1)]))
+        with pytest.raises(fl.io.BadRowError, match="two keys in the app"):
+            writer.write(batch_of(1, [(Decimal("10.50"), 2)]))
+        writer.write(batch_of(1, [(Decimal("10.5"), None)]))
+        writer.write(batch_of(2, [(Decimal("10.50"), 2)]))
+    assert "cannot notice every such pair" in caplog.text

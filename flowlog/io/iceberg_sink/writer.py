@@ -18,6 +18,7 @@ from flowlog.base.backoff import Backoff
 from flowlog.io.arrow import table_of
 from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import layout_of
+from flowlog.io.equal_keys import KeyChange, RememberedOwners
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
 
 from .catalog import ConflictError, Connection
@@ -42,6 +43,10 @@ class IcebergWriter:
         self._run = run
         self._layout = layout_of(run, key=options.key, timestamp=options.timestamp)
         self._key_count = self._layout.key_count if run.is_table else 0
+        checks_keys = run.is_table and self._layout.may_have_equal_keys
+        self._key_owners = (
+            RememberedOwners(f"the Iceberg table {self._name}") if checks_keys else None
+        )
         columns = self._layout.columns
         for column in columns[: self._key_count]:
             if column.legacy().kind == "float":
@@ -74,6 +79,8 @@ class IcebergWriter:
                     for file in changes.added:  # The offset shows that they are not committed.
                         table.io.delete(file.file_path)
                 else:
+                    if self._key_owners:
+                        self._key_owners.commit()
                     return
             raise ConflictError(f"other writers came first {_ATTEMPTS} times")
 
@@ -82,10 +89,14 @@ class IcebergWriter:
         tuples = list(map(self._layout.tuple_of, batch.rows))
         if not self._run.is_table:
             return tuples, []
-        last = {
-            one[: self._key_count]: None if row.value is None else one
-            for row, one in zip(batch.rows, tuples, strict=True)
-        }
+        keys = [one[: self._key_count] for one in tuples]
+        values = [
+            None if row.value is None else one for row, one in zip(batch.rows, tuples, strict=True)
+        ]
+        if self._key_owners:
+            changes = self._key_owners.claim(list(map(KeyChange.of, keys, keys, values)))
+            keys, values = [one.key for one in changes], [one.row for one in changes]
+        last = dict(zip(keys, values, strict=True))
         return [one for one in last.values() if one is not None], list(last)
 
     def _write_files(

@@ -5,6 +5,7 @@ Source: https://www.sqlite.org/datatype3.html, section 3.
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
@@ -20,6 +21,8 @@ from flowlog.schema.model import DataType, Kind
 from flowlog.schema.sql import sqlite_type
 
 from .dialect import Blame, Convert, Found, Row, Target, listed, quoted
+
+log: Final = logging.getLogger("flowlog.io")
 
 _AFFINITIES: Final = {
     "INT": "integer",
@@ -124,6 +127,15 @@ class Sqlite:
             return lambda value: _datetime(to_utc(value))
         if (kind, affinity) == ("decimal", "numeric"):
             return _decimal_number
+        if kind == "decimal":
+            log.warning(
+                "SQLite sorts and compares the decimals in %s of %s as text, which keeps all their"
+                " digits; write CAST(%s AS REAL) in queries, or create the table with a NUMERIC"
+                " column, which takes up to 15 digits",
+                quoted(column.name),
+                self._target.quoted,
+                quoted(column.name),
+            )
         return column.json_writer() if kind == "json" else _CONVERTERS.get(kind)
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:

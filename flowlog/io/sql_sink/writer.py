@@ -12,11 +12,13 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from flowlog.io.columns import Column
+from flowlog.io.equal_keys import KeyChange
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.schema.clock_times import in_utc, local_in_utc
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkBatch, SinkRow
 
 from .dialect import Convert, Dialect, Found, Row, Target
+from .key_owners import StoredOwners
 
 OFFSETS_TABLE: Final = "flowlog_offsets"
 _FORMAT_ROW: Final = {"sink": "flowlog format 2", "partition": -1, "next_offset": 0}
@@ -90,6 +92,8 @@ class SqlWriter:
             sa.Column("next_offset", sa.BigInteger, nullable=False),
             schema=target.schema,
         )
+        checks_keys = target.is_keyed and target.layout.may_have_equal_keys
+        self._key_owners = StoredOwners(connection, target, sink_id) if checks_keys else None
         self._is_legacy = False
         self._found: Sequence[Found] | None = None
         self._converters: list[tuple[int, Convert]] = []
@@ -108,6 +112,8 @@ class SqlWriter:
                 self._new_table().create(connection)
             self._is_legacy = not self._claim_format(is_new)
             self._check_columns()
+            if self._key_owners:
+                self._key_owners.prepare(is_new_target=is_new)
             if target.is_keyed and set(target.key_names) not in self._unique_keys():
                 raise ConnectorError(
                     f"table {target.quoted} has no primary key or unique index on"
@@ -120,11 +126,10 @@ class SqlWriter:
             return self._read_offsets()
 
     def write(self, batch: SinkBatch) -> None:
-        rows, deleted = self._net_changes(batch.rows)
         with _translated(self._url, self._dialect), self._connection.begin():
             self._check_columns()
             self._move_offset(batch)
-            self._dialect.write(self._connection, self._converted(rows), self._converted(deleted))
+            self._dialect.write(self._connection, *self._net_changes(batch.rows))
 
     def _claim_format(self, is_new: bool) -> bool:
         """Add `_FORMAT_ROW` unless the table has older rows. Returns whether it is there."""
@@ -192,19 +197,25 @@ class SqlWriter:
                 return
         raise RuntimeError(f"another worker has written partition {batch.partition}")
 
-    def _net_changes(self, rows: Sequence[SinkRow]) -> tuple[list[Row], list[Row]]:
+    def _net_changes(self, rows: Sequence[SinkRow]) -> tuple[Sequence[Row], Sequence[Row]]:
         """The rows to write and the keys to delete. Of a table, only each key's last change counts."""
         tuple_of, key_count = self._target.layout.tuple_of, self._target.layout.key_count
         if not self._target.is_keyed:
-            return list(map(tuple_of, rows)), []
-        last: dict[Row, Row | None] = {}
-        for row in rows:
-            values = tuple_of(row)
-            last[values[:key_count]] = None if row.value is None else values
-        if any(None in key for key in last):
+            return self._converted(list(map(tuple_of, rows))), []
+        tuples = list(map(tuple_of, rows))
+        keys = [one[:key_count] for one in tuples]
+        values = [None if row.value is None else one for row, one in zip(rows, tuples, strict=True)]
+        if any(None in key for key in keys):
             raise BadRowError("a part of the key is None")
-        deleted = [key for key, values in last.items() if values is None]
-        return [values for values in last.values() if values is not None], deleted
+        if self._key_owners:
+            changes = list(map(KeyChange.of, keys, self._converted(keys), values))
+            last = [(one.key, one.row) for one in self._key_owners.claim(changes)]
+        else:
+            last = list(dict(zip(keys, values, strict=True)).items())
+        deleted = [key for key, one in last if one is None]
+        return self._converted([one for _, one in last if one is not None]), self._converted(
+            deleted
+        )
 
     def _converted(self, rows: Sequence[Row]) -> Sequence[Row]:
         if not (rows and self._converters):

@@ -279,3 +279,56 @@ def test_kills_leave_each_row_once_in_postgres(pg, server):
 @pytest.mark.parametrize("table", [False, True])
 def test_many_kills_leave_each_row_once_in_postgres(pg, server, table):
     _check_kills(pg, server, table=table, records=100_000, kills=20)
+
+
+ONE_IN_PARIS = datetime.fromisoformat("2026-01-01T13:00:00.123456+01:00")
+
+
+@pytest.mark.parametrize(
+    ("kind", "first", "second"),
+    [
+        (datetime, NOON, ONE_IN_PARIS),
+        (tuple[str, datetime], ("a", ONE_IN_PARIS), ("a", NOON)),
+        (Decimal, Decimal("10.5"), Decimal("10.50")),
+    ],
+)
+def test_two_keys_of_the_app_never_share_a_row(db, kind, first, second):
+    if kind is Decimal:
+        db.sql("CREATE TABLE t (key numeric PRIMARY KEY, value bigint)")
+    refused = partial(pytest.raises, fl.io.BadRowError, match="two keys in the app")
+    with opened(db, key_type=kind) as writer:
+        with refused():
+            write(writer, (second, 9), (first, 9))
+        write(writer, (first, 0), (first, 1))
+    with opened(db, key_type=kind) as writer:
+        with refused():
+            write(writer, (second, 9))
+        write(writer, (second, None))
+        assert db.sql("SELECT value FROM t") == [(1,)]
+        write(writer, (first, None), (second, 2))
+        assert db.sql("SELECT value FROM t") == [(2,)]
+        with refused():
+            write(writer, (first, 9))
+        write(writer, (second, None))
+    assert db.sql("SELECT * FROM t") == db.sql("SELECT * FROM flowlog_keys") == []
+
+
+@pytest.mark.servers
+def test_a_user_who_may_not_create_the_table_of_keys_still_writes(pg, caplog):
+    with opened(pg, key_type=Decimal) as writer:
+        write(writer, (Decimal("1.50"), 1))
+    pg.sql(
+        "DROP TABLE flowlog_keys; CREATE ROLE narrow; GRANT ALL ON t, flowlog_offsets TO narrow;"
+        " REVOKE CREATE ON SCHEMA public FROM PUBLIC"
+    )
+    with opened(Database(f"{pg.url}?options=-crole%3Dnarrow", None), key_type=Decimal) as writer:
+        write(writer, (Decimal("1.50"), 2))
+    assert pg.sql("SELECT value FROM t") == [(2,)]
+    assert "may overwrite each other" in caplog.text
+
+
+def test_decimals_as_text_in_sqlite_stay_apart_and_have_a_warning(lite, caplog):
+    with opened(lite, key_type=Decimal) as writer:
+        assert (hint := 'CAST("key" AS REAL)') in caplog.text
+        write(writer, (Decimal("10.5"), 2), (Decimal("10.50"), 3), (Decimal(9), 1))
+    assert lite.sql(f"SELECT value FROM t ORDER BY {hint}, value") == [(1,), (2,), (3,)]

@@ -1,0 +1,100 @@
+"""The table `flowlog_keys`, which holds the owners of `io.equal_keys`. It is a stored format."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+from typing import Final
+
+import sqlalchemy as sa
+
+from flowlog.io.equal_keys import KeyChange, last_changes
+
+from .dialect import Target
+
+log: Final = logging.getLogger("flowlog.io")
+
+KEYS_TABLE: Final = "flowlog_keys"
+_KEYS_PER_QUERY: Final = 900
+"""SQLite before 3.32 takes 999 parameters."""
+_NO_PRIVILEGE: Final = "42501"
+
+
+class StoredOwners:
+    """Its methods run within the connection's transaction."""
+
+    def __init__(self, connection: sa.Connection, target: Target, sink_id: str) -> None:
+        self._connection, self._name, self._sink_id = connection, target.name, sink_id
+        self._is_allowed = True
+        self._table = sa.Table(
+            KEYS_TABLE,
+            sa.MetaData(),
+            sa.Column("digest", sa.Text, primary_key=True),
+            sa.Column("table_name", sa.Text, nullable=False),
+            sa.Column("spelling", sa.Text, nullable=False),
+            schema=target.schema,
+        )
+
+    def prepare(self, *, is_new_target: bool) -> None:
+        """A user who was set up for the release 02b56778 may lack the privileges. That is a warning."""
+        table, connection = self._table, self._connection
+        try:
+            with connection.begin_nested():
+                table.create(connection, checkfirst=True)
+                self._insert({"": ""})
+                self._delete([""])
+                if is_new_target:
+                    connection.execute(table.delete().where(table.c.table_name == self._name))
+        except sa.exc.ProgrammingError as error:
+            if getattr(error.orig, "sqlstate", None) != _NO_PRIVILEGE:
+                raise
+            self._is_allowed = False
+            log.warning(
+                "keys such as 10.5 and 10.50, or one instant in two zones, may overwrite each other"
+                " in %s; to have that checked, let the user create, read and change the table %s",
+                self._name,
+                KEYS_TABLE,
+            )
+
+    def claim(self, changes: Sequence[KeyChange]) -> list[KeyChange]:
+        """As `last_changes`, with the stored owners."""
+        if not self._is_allowed:
+            return list({one.identity: one for one in changes}.values())
+        changes = [one._replace(identity=self._digest(one.identity)) for one in changes]
+        firsts = {one.identity: one.spelling for one in reversed(changes)}
+        stored = self._read(list(firsts))
+        # A delete claims its key too, so that it cannot remove what another worker is adding.
+        self._insert({digest: one for digest, one in firsts.items() if digest not in stored})
+        before, after = firsts | stored, firsts | stored
+        last = last_changes(changes, after)
+        self._delete([digest for digest, _ in before.items() - after.items()])
+        self._insert(dict(after.items() - before.items()))
+        return last
+
+    def _digest(self, identity: str) -> str:
+        return sha256(f"{self._sink_id}\0{self._name}\0{identity}".encode()).hexdigest()[:32]
+
+    def _read(self, digests: Sequence[str]) -> dict[str, str]:
+        query = sa.select(self._table.c.digest, self._table.c.spelling)
+        results = (self._connection.execute(query.where(one)) for one in self._matches(digests))
+        return {row[0]: row[1] for result in results for row in result}
+
+    def _delete(self, digests: Sequence[str]) -> None:
+        for condition in self._matches(digests):
+            self._connection.execute(self._table.delete().where(condition))
+
+    def _matches(self, digests: Sequence[str]) -> list[sa.ColumnElement[bool]]:
+        starts = range(0, len(digests), _KEYS_PER_QUERY)
+        return [self._table.c.digest.in_(digests[at : at + _KEYS_PER_QUERY]) for at in starts]
+
+    def _insert(self, owners: Mapping[str, str]) -> None:
+        rows = [
+            {"digest": digest, "table_name": self._name, "spelling": spelling}
+            for digest, spelling in sorted(owners.items())
+        ]
+        try:
+            if rows:
+                self._connection.execute(self._table.insert(), rows)
+        except sa.exc.IntegrityError:
+            raise RuntimeError("another worker has just written an equal key") from None
