@@ -25,7 +25,13 @@ from flowlog.frames.formats import READS_JSON, Decode, Format, Formats, is_outag
 from flowlog.frames.json_values import as_json, as_text, from_json
 from flowlog.frames.published import SourceTypes
 from flowlog.schema.model import NULL, DataType
-from flowlog.schema.value_reading import MISFITS, as_object, read_scalar
+from flowlog.schema.value_reading import (
+    MISFITS,
+    as_object,
+    has_unknown_defaults,
+    read_scalar,
+    unfilled_paths,
+)
 
 from . import exact_json
 from .text import bytes_as_text
@@ -59,9 +65,10 @@ class RecordRows:
         self._decode_key, self._keys_are_text = formats.key_decoder(key), key in ("any", "raw")
         self._value = formats.value_reading(values, value, types.value)
         declared = self._value.type
-        is_plain = (
-            declared.kind == "record" and declared.form == "object" and not declared.omits_defaults
-        )
+        is_plain = declared.kind == "record" and declared.form == "object"
+        self.unfilled: set[tuple[str, ...]] = set()
+        """See `unfilled_paths`."""
+        self._has_unknown_defaults = has_unknown_defaults(declared)
         self._keeps_json = self._value.format in READS_JSON and (
             is_plain or not _is_rewritten(declared)
         )
@@ -77,7 +84,8 @@ class RecordRows:
         return values if values_only else list(map(or_, self._own_cells(messages), values))
 
     def _whole_batch(self, values: list[Any]) -> list[Row] | None:
-        if self._keeps_json and None not in values:
+        declared = self._value.type
+        if self._keeps_json and None not in values and not self._has_unknown_defaults:
             with suppress(*_NOT_JSON):
                 text, rows = b" ".join(values).decode(), list(map(_fields, values))
                 if (
@@ -85,11 +93,17 @@ class RecordRows:
                     and "\r" not in text
                     and _OWN_NAMES.isdisjoint(chain.from_iterable(rows))
                 ):
-                    return rows
+                    return (
+                        [as_object(declared, one, Raw) for one in rows]
+                        if declared.omits_defaults
+                        else rows
+                    )
         return None
 
     def _value_cells(self, data: bytes) -> Row:
-        cells = _stored_cells(data) if self._keeps_json else None
+        if self._has_unknown_defaults:
+            self.unfilled.update(unfilled_paths(self._value.type, self._value.decode(data)))
+        cells = _stored_cells(self._value.type, data) if self._keeps_json else None
         if cells is None:
             not_finite = Raw if data.startswith((b"{", b"[")) else str
             cells = _declared_cells(self._value.type, self._value.decode(data), not_finite)
@@ -146,18 +160,21 @@ def _time_texts(times_ms: list[int]) -> list[str | None]:
     return [format_time(ms) or None for ms in times_ms]
 
 
-def _stored_cells(data: bytes) -> Row | None:
+def _stored_cells(declared: DataType, data: bytes) -> Row | None:
     """A cell for each field of a JSON object. Other JSON is the cell `value`. None if it is not JSON."""
     with suppress(*_NOT_JSON):
         text = data.decode("utf-8-sig").strip(" \t\r\n")
         with suppress(msgspec.DecodeError):
             line = b" ".join(bytes(_any(text.encode())).splitlines())
-            return _fields(line) if text.startswith("{") else {"value": Raw(line)}
+            if not text.startswith("{"):
+                return {"value": Raw(line)}
+            return dict(as_object(declared, _fields(line), Raw))
         # Python writes NaN and Infinity, which msgspec does not read.
         if text.startswith("{"):
             found = exact_json.loads(text)
             "".join(found).encode()  # A name with half a surrogate pair is none.
-            return {name: Raw(exact_json.dumps(one).encode()) for name, one in found.items()}
+            cells = {name: Raw(exact_json.dumps(one).encode()) for name, one in found.items()}
+            return dict(as_object(declared, cells, Raw))
     return None
 
 

@@ -8,6 +8,7 @@ from typing import IO, Any, Final
 
 from flowlog.client.offsets import partitions_of
 from flowlog.client.time_order import read_by_time
+from flowlog.frames.caveats import unfilled_caveat
 from flowlog.frames.formats import Format, Formats
 from flowlog.frames.json_values import from_json
 from flowlog.frames.published import PublishedTypes, table_types
@@ -58,6 +59,9 @@ class TopicExport:
             )
             yield rows.rows(messages, values_only=self._values_only)
         if rows:
+            self.warnings += [
+                unfilled_caveat(one).text(self._topic) for one in sorted(rows.unfilled)
+            ]
             self._warn_of_undecoded(rows.bad_counts, rows.first_problems)
 
     def write_parquet(self, file: IO[bytes]) -> None:
@@ -68,7 +72,9 @@ class TopicExport:
         from .export_parquet import write_topic
 
         ranges, watch = {part.number: one for part, one in self._ranges.items()}, Watch()
-        chosen = TopicOptions(self._key, self._value, columns_max=export_csv.COLUMNS_MAX)
+        chosen = TopicOptions(
+            self._key, self._value, columns_max=export_csv.COLUMNS_MAX, keeps_text=True
+        )
         source = TopicSource(
             self._cluster, self._topic, ranges, chosen, self._types, self._formats, watch
         )
@@ -122,7 +128,9 @@ class TableExport:
 
         from .export_parquet import write_table
 
-        source = TableSource(self._table, self._listed, self._entries(), self._stack, Watch())
+        source = TableSource(
+            self._table, self._listed, self._entries(), self._stack, Watch(), keeps_text=True
+        )
         write_table(source, file)
         self.warnings += [one.text(self._table) for one in source.caveats()]
 

@@ -7,6 +7,7 @@ from typing import Final
 from flowlog.client.mismatch import probe
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import read_apps
+from flowlog.streams.control.live_versions import live_names
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .options import Options
@@ -24,6 +25,7 @@ def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> st
         cluster = chosen.cluster()
         probe(cluster.settings.addresses(), PROBE_S)
         apps = read_apps(admin_of(cluster))
+        live = live_names(admin_of(cluster), [app.app for app in apps if app.workers])
     except FlowlogError as error:
         why = f"the cluster cannot be asked for one ({error})"
     else:
@@ -33,6 +35,7 @@ def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> st
             for worker in app.workers
             if worker.report and any(table in (None, t.name) for t in worker.report.graph.tables)
         }
+        found = {app: address for app, address in found.items() if app in live} or found
         if len(found) == 1:
             return found.popitem()[1]
         wanted = "tables" if table is None else f"a table {table!r}"

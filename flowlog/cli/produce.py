@@ -184,6 +184,8 @@ def command(
     limit_bytes = batch_limit(cluster, settings) if is_bulk else None
     fixed_key, total = None if key is None else os.fsencode(key), count
     if form in ROW_FORMATS:
+        from flowlog.frames.published import PublishedTypes
+
         from .produce_rows import CheckedRows, RecordRules, reading_options
 
         record_bytes = limit_bytes and record_limit(limit_bytes, common)
@@ -192,6 +194,9 @@ def command(
             key=fixed_key,
             encode=encode,
             value_type=value_type,
+            declared=PublishedTypes(cluster).json_fields(topic)
+            if form == "csv" and not encode
+            else {},
             limit_bytes=record_bytes,
         )
         try:

@@ -29,7 +29,7 @@ from flowlog.io.csv_rows import CsvConverter, named_columns
 from flowlog.io.csv_table import CsvOptions, CsvTable, places_of
 from flowlog.io.file_rows import RowBlock, content_blocks
 from flowlog.io.json_rows import array_rows, check_json, holds_array, is_json, line_rows, members_of
-from flowlog.schema.model import DataType
+from flowlog.schema.model import DataField, DataType
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.windows.calendar import time_zone
 
@@ -61,13 +61,14 @@ class RecordRules:
     """What turns a row into a record of the topic.
 
     key: of every record. encode: for another format than JSON. limit_bytes: of a key and its value.
-    value_type: of the schema that `encode` writes.
+    value_type: of the schema that `encode` writes. declared: see `PublishedTypes.json_fields`.
     """
 
     topic: str
     key: bytes | None
     encode: Callable[[OutgoingRecord], OutgoingRecord] | None
     value_type: DataType | None
+    declared: Mapping[str, DataField]
     limit_bytes: int | None
 
 
@@ -164,10 +165,19 @@ class CheckedRows:
             )
         if self._key_column is not None:
             self._key_at = self._place(self._key_column)
-        found = CsvKinds(table, self._schema_kinds() | self._named_kinds(pairs))
+        given, fields = self._schema_kinds() | self._named_kinds(pairs), self._rules.declared
+        declared = {
+            at: fields[name]
+            for at, name in enumerate(table.names)
+            if name in fields and at not in given
+        }
+        found = CsvKinds(table, given, declared)
         blocks = map(found.add, table.blocks())
         first, guess, is_right = list(itertools.islice(blocks, 1)), found.kinds(), True
-        converter, self._spool = CsvConverter(table, named_columns(table, guess)), _Spool()
+        converter, self._spool = (
+            CsvConverter(table, named_columns(table, guess, declared)),
+            _Spool(),
+        )
         for block in itertools.chain(first, blocks):
             try:
                 if is_right := is_right and found.kinds() == guess:
@@ -178,7 +188,7 @@ class CheckedRows:
             _warn(warning)
         self._blocks = lambda: map(converter.rows, table.blocks())
         if not is_right:
-            converter = CsvConverter(table, named_columns(table, found.kinds()))
+            converter = CsvConverter(table, named_columns(table, found.kinds(), declared))
             self._spool.discard()
             self._check(self._blocks())
         for warning in converter.warnings():

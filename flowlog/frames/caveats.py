@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from flowlog.base.logs import shortened
 from flowlog.schema.inference import FieldPath, TypeFinder
 
 from .json_values import as_json
+
+_FRACTION: Final = re.compile(r"-?\d+\.\d{1,9}")
+"""In quotes, this is how programs write a decimal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +36,11 @@ class Caveat:
         return f"{name} of {source} {self.problem}" + (f", so it is {result}" if result else "")
 
 
+def unfilled_caveat(path: FieldPath) -> Caveat:
+    """For a result of `unfilled_paths`."""
+    return Caveat(path, "is null in records that lack it, where the app may see a default")
+
+
 def caveats_of(finder: TypeFinder, column: str) -> Iterator[Caveat]:
     for path, leaf in finder.leaves(column):
         found, doubt, names = leaf.data_type(), leaf.own_doubt(path), leaf.class_names
@@ -42,6 +52,8 @@ def caveats_of(finder: TypeFinder, column: str) -> Iterator[Caveat]:
                 f"the value {shortened(as_json(doubt.value), 60)}, which {doubt.reason}"
             )
             looks_like = "date format" if doubt.option[:1] == ("dates",) else doubt.looks_like
+            if looks_like == "number" and _FRACTION.fullmatch(str(doubt.value)):
+                looks_like = "decimal"
         if problems:
             yield Caveat(path, f"has {', and '.join(problems)}", found.kind, looks_like)
         elif found.kind == "datetime" and found.has_zone is None:

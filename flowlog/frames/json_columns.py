@@ -84,7 +84,7 @@ def _in_json(described: DataType) -> Any:
             return column_type(described)
         case "list":
             return None if (item := _in_json(described.items[0])) is None else pa.list_(item)
-        case "record" if described.form == "object" and not described.omits_defaults:
+        case "record" if described.form == "object":
             parts = {one.name: _in_json(one.type) for one in described.fields}
             return None if any(one is None for one in parts.values()) else pa.struct(parts)
         case "record" | "map" | "json":
@@ -97,6 +97,9 @@ def _typed(described: DataType, array: Any) -> Any:
         parts = [
             _typed(f.type, one) for f, one in zip(described.fields, array.flatten(), strict=True)
         ]
+        for field, part in zip(described.fields, parts, strict=True):
+            if field.has_default and part.null_count > array.null_count:
+                raise ValueError("a null may stand for a missing field, which has a default")
         return pa.StructArray.from_arrays(parts, array.type.names, mask=array.is_null())
     if described.kind == "list":
         items = _typed(described.items[0], array.values)

@@ -11,13 +11,14 @@ from typing import Any, Final
 import pyarrow as pa
 
 from flowlog.errors import FlowlogError
+from flowlog.schema.declarations import with_times_in_text
 from flowlog.schema.declared_finder import finder_for
-from flowlog.schema.inference import TypeFinder
+from flowlog.schema.inference import FIELDS_MAX, TypeFinder
 from flowlog.schema.model import NULL, DataType
-from flowlog.schema.value_reading import MISFITS, as_object
+from flowlog.schema.value_reading import MISFITS, as_object, has_unknown_defaults, unfilled_paths
 
-from .caveats import Caveat, caveats_of
-from .value_arrays import column_type, field_values, value_array
+from .caveats import Caveat, caveats_of, unfilled_caveat
+from .value_arrays import column_type, field_values, map_keys, value_array
 
 COLUMNS_MAX: Final = 2000
 _STUDIED: Final = 100
@@ -55,13 +56,23 @@ class Layout:
         reserved: Collection[str],
         declared: DataType = NULL,
         columns_max: int = COLUMNS_MAX,
+        *,
+        keeps_text: bool = True,
     ) -> None:
-        """`reserved`: the names of the record's own columns. `declared` is from `for_columns`."""
+        """`reserved`: the names of the record's own columns. `declared` is from `for_columns`.
+
+        Without `keeps_text`, see `with_times_in_text`.
+        """
+        self._keeps_text = keeps_text
         self._source, self._declared, self._columns_max = source, declared, columns_max
         self._types = {one.name: one.type for one in declared.fields}
         if declared.kind not in ("record", "map", "null"):
             self._types["value"] = declared
-        self._defaults = {f.name for f in declared.fields if f.default not in (None, "null")}
+        self._defaults = {f.name for f in declared.fields if f.has_default}
+        self._has_unknown_defaults = has_unknown_defaults(declared)
+        self._unfilled: set[tuple[str, ...]] = set()
+        self.map_keys: dict[tuple[str, ...], set[str]] = {}
+        """See `Source.map_keys`."""
         self._finders: dict[str, TypeFinder] = {}
         self._names: dict[str, str] = {}
         self._as_stored: set[str] = set()
@@ -74,11 +85,13 @@ class Layout:
 
     @property
     def has_defaults(self) -> bool:
-        return bool(self._defaults)
+        return bool(self._defaults) or self._has_unknown_defaults
 
     def fields_of(self, value: Any) -> Fields:
         """The fields of an object. Anything else is the field `value`."""
         found = as_object(self._declared, value)
+        if self._has_unknown_defaults:
+            self._unfilled.update(unfilled_paths(self._declared, found))
         if not isinstance(found, dict) or not all(type(name) is str for name in found):
             return {} if value is None else {"value": value}
         return (
@@ -134,10 +147,13 @@ class Layout:
         self._finders[key] = self._new_finder(key)
 
     def _new_finder(self, key: str) -> TypeFinder:
-        if self._names[key] in self._as_stored:
-            return TypeFinder(depth=1, only_iso=True)
         is_map = self._declared.kind == "map"
-        return finder_for(self._declared.items[1] if is_map else self._types.get(key, NULL))
+        declared = self._declared.items[1] if is_map else self._types.get(key, NULL)
+        if self._names[key] not in self._as_stored:
+            return finder_for(declared if self._keeps_text else with_times_in_text(declared))
+        return (
+            finder_for(declared) if declared.kind == "text" else TypeFinder(depth=1, only_iso=True)
+        )
 
     def settle(self) -> None:
         """Make the columns fit all that was learned."""
@@ -172,6 +188,8 @@ class Layout:
         """About all that was learned."""
         for key, finder in self._finders.items():
             yield from caveats_of(finder, self._names[key])
+        for path in sorted(self._unfilled):
+            yield unfilled_caveat(("value", *path) if self._declared.kind == "list" else path)
 
     def renamed(self) -> dict[str, str]:
         """The columns of fields whose own names could not be used, by field."""
@@ -184,6 +202,13 @@ class Layout:
 
     def array(self, name: str, rows: Sequence[Fields]) -> Any:
         """Raises MisfitError if the rows need another type, or earlier ones another conversion."""
+        array = self._array(name, rows)
+        for path, keys in map_keys(array, name):
+            if len(known := self.map_keys.setdefault(path, set())) <= FIELDS_MAX:
+                known.update(keys.unique()[: FIELDS_MAX + 1].to_pylist())
+        return array
+
+    def _array(self, name: str, rows: Sequence[Fields]) -> Any:
         old = self.columns[name]
         values = field_values(rows, old.key)
         with suppress(*MISFITS):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import chain
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
@@ -13,6 +15,7 @@ from flowlog.client.errors import NOT_ALLOWED
 from flowlog.client.topics import describe_topics, ids_differ
 from flowlog.errors import FlowlogError
 from flowlog.schema.declarations import combined, for_columns
+from flowlog.schema.model import DataField
 from flowlog.streams.serdes.published import UNDECLARED, PartType
 from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, TYPES_SUFFIX
 
@@ -66,7 +69,7 @@ class PublishedTypes:
         elif not unread and self._may_be_hidden:
             found.warnings.append(
                 f"the types of {topic} are inferred; if an app declares them, you need Read on"
-                f" the topic APP{TYPES_SUFFIX}"
+                f" that app's topic whose name ends in {TYPES_SUFFIX}"
             )
         if problems := [
             str(one) for one in unread.values() if not declared or one.code != NOT_ALLOWED
@@ -75,6 +78,22 @@ class PublishedTypes:
                 f"types that an app declares for {topic} may be missing: {'; '.join(problems[:3])}"
             )
         return found
+
+    def json_fields(self, topic: str) -> dict[str, DataField]:
+        """The fields of the classes as which apps read a topic's JSON, by their stored names.
+
+        It leaves out the fields on which apps differ, and the logs that cannot be read.
+        """
+        found: dict[str, set[DataField]] = {}
+        logs = [one for one in self._logs.values() if not isinstance(one, FlowlogError)]
+        for entry in chain.from_iterable(logs):
+            if entry.topic == topic and not entry.is_from_source:
+                with suppress(ValueError, FlowlogError):
+                    value = PartType.from_json(entry.value)
+                    if value.format == "json" and not self._is_recreated(topic, entry.topic_id):
+                        for one in value.type.fields:
+                            found.setdefault(one.stored_name, set()).add(one)
+        return {name: same.pop() for name, same in found.items() if len(same) == 1}
 
     def _is_recreated(self, topic: str, topic_id: str) -> bool:
         found = describe_topics(self._cluster, [topic]).values()

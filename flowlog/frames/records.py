@@ -7,6 +7,7 @@ from base64 import b64encode
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -48,6 +49,7 @@ class TopicOptions:
 
     on_error: with "null", what cannot be decoded is null, and the watch gets a warning.
     samples_all: find the columns from all records, at the price of reading them twice.
+    keeps_text: what is declared as text stays text, even if all of it spells dates or times.
     """
 
     key: Format = "auto"
@@ -55,6 +57,7 @@ class TopicOptions:
     on_error: OnError = "fail"
     samples_all: bool = False
     columns_max: int = COLUMNS_MAX
+    keeps_text: bool = False
 
 
 @dataclass(slots=True)
@@ -88,7 +91,11 @@ class RecordColumns:
         )
         self.reading = formats.value_reading(values, options.value, types.value)
         self.layout = Layout(
-            topic, ["_key", *_OWN, *UNDECODED], self.reading.type, options.columns_max
+            topic,
+            ["_key", *_OWN, *UNDECODED],
+            self.reading.type,
+            options.columns_max,
+            keeps_text=options.keeps_text,
         )
         key = options.key
         if key == "auto" and self.reading.format == "debezium":
@@ -146,6 +153,10 @@ class RecordColumns:
 
     def interpreted(self) -> list[str]:
         return self.layout.interpreted() + ["_key"] * self._key.is_typed
+
+    def map_keys(self) -> dict[tuple[str, ...], set[str]]:
+        with self._decoding:
+            return deepcopy(self.layout.map_keys)
 
     def read_as_stored(self, names: Collection[str]) -> None:
         self.layout.read_as_stored(names)

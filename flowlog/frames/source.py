@@ -77,6 +77,10 @@ class Source(ABC):
         """The columns whose type may come from a declaration, or from the spelling of their text."""
 
     @abstractmethod
+    def map_keys(self) -> dict[tuple[str, ...], set[str]]:
+        """The keys that scans have seen, by the map's path. It stops collecting beyond `FIELDS_MAX`."""
+
+    @abstractmethod
     def read_as_stored(self, names: Collection[str]) -> None:
         """Give these columns, and no others, the types that their stored values have."""
 

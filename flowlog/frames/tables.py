@@ -17,6 +17,8 @@ import pyarrow as pa
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import read_apps
+from flowlog.streams.control.live_versions import live_names
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.client import open_request
 
@@ -39,17 +41,23 @@ _TYPES: Final = {"_partition": pa.int32(), "_closed": pa.bool_()}
 
 
 def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], str], dict[str, str]]:
-    """The address of a worker, by app and table; and by app, why none of its workers answers."""
-    apps = read_apps(admin_of(cluster))
+    """The address of a worker, by app and table; and by app, why none of its workers answers.
+
+    An app's name stands for its live version. Versions from 2 on are also there as `shop.v2`.
+    """
+    apps = [app for app in read_apps(admin_of(cluster)) if app.workers]
+    live = live_names(admin_of(cluster), [app.app for app in apps])
+    named = {app.app: app for app in apps if name_and_version(app.app)[1] > 1}
+    named |= {live[app.app]: app for app in apps if app.app in live}
     addresses = {
-        (app.app, table.name): worker.address
-        for app in apps
+        (name, table.name): worker.address
+        for name, app in named.items()
         for worker in app.workers
         if worker.report
         for table in worker.report.graph.tables
     }
-    silent = [app for app in apps if app.workers and not any(one.report for one in app.workers)]
-    return addresses, {app.app: app.workers[0].problem for app in silent}
+    silent = [name for name, app in named.items() if not any(one.report for one in app.workers)]
+    return addresses, {name: named[name].workers[0].problem for name in silent}
 
 
 def open_table(
@@ -115,13 +123,15 @@ class TableSource(Source):
         pages: Iterable[list[Fields]],
         stack: ExitStack,
         watch: Watch,
+        *,
+        keeps_text: bool = False,
     ) -> None:
         """`listed` is the table's entry in a worker's list, and `pages` have the entries of a scan."""
         self.name = table
         self.has_value_bytes = False
         self._watch, types = watch, table_types(listed)
         self._own = _OWN | (_OF_WINDOWS if listed.get("kind") == "window" else {})
-        self._layout = Layout(table, ["_key", *self._own], types.value.type)
+        self._layout = Layout(table, ["_key", *self._own], types.value.type, keeps_text=keeps_text)
         self._key = KeyLayout(table, table_key_reading(types.key), is_text=True, is_bytes=False)
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
         self._pages: list[tuple[int, int]] = []
@@ -166,6 +176,9 @@ class TableSource(Source):
 
     def interpreted(self) -> list[str]:
         return self._layout.interpreted() + ["_key"] * self._key.is_typed
+
+    def map_keys(self) -> dict[tuple[str, ...], set[str]]:
+        return {path: set(keys) for path, keys in self._layout.map_keys.copy().items()}
 
     def read_as_stored(self, names: Collection[str]) -> None:
         self._layout.read_as_stored(names)

@@ -132,6 +132,9 @@ class TopicSource(Source):
     def interpreted(self) -> list[str]:
         return self.columns.interpreted()
 
+    def map_keys(self) -> dict[tuple[str, ...], set[str]]:
+        return self.columns.map_keys()
+
     def read_as_stored(self, names: Collection[str]) -> None:
         self.columns.read_as_stored(names)
         self._learn_first(self.columns, self._sample())

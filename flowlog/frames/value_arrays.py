@@ -7,7 +7,7 @@ All functions raise one of `MISFITS` unless every value fits.
 from __future__ import annotations
 
 from binascii import unhexlify
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -134,6 +134,19 @@ def _nested_array(described: DataType, values: Sequence[Any], classes: set[type]
         return pa.ListArray.from_arrays(offsets, firsts, mask=nulls)
     items = value_array(described.items[1], list(chain.from_iterable(map(dict.values, values))))
     return pa.MapArray.from_arrays(offsets, firsts, items, mask=nulls)
+
+
+def map_keys(array: Any, *path: str) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """The path and the keys of each map within an array, if its keys are text."""
+    if pa.types.is_map(array.type):
+        if array.type.key_type == pa.string():
+            yield path, array.keys
+        yield from map_keys(array.items, *path, "")
+    elif pa.types.is_list(array.type):
+        yield from map_keys(array.values, *path)
+    elif pa.types.is_struct(array.type):
+        for name in array.type.names:
+            yield from map_keys(array.field(name), *path, name)
 
 
 def field_values(objects: Sequence[dict[str, Any]], name: str) -> list[Any]:

@@ -10,19 +10,34 @@ from typing import Final
 
 from flowlog.schema import spellings
 from flowlog.schema.inference import TypeFinder
+from flowlog.schema.model import DataField
 
 from .csv_rows import number_form, shown_cell
 from .csv_table import CsvBlock, CsvTable
 
 _OTHERS_MAX: Final = 100
 """With more different cells than this outside a pattern, another pattern is looked for."""
+_DECLARED_KINDS: Final = {
+    **dict.fromkeys(("int", "float"), "number"),
+    **dict.fromkeys(("list", "set", "tuple", "map", "record"), "json"),
+    **{kind: kind for kind in ("text", "bytes", "uuid", "duration")},
+}
+"""An app reads the other kinds as they are inferred."""
 
 
 class CsvKinds:
     """The kind of each column, as `CsvColumn` takes it, from the blocks so far."""
 
-    def __init__(self, table: CsvTable, given: Mapping[int, str]) -> None:
-        """`given`: the kinds that the user has named, by the column's place."""
+    def __init__(
+        self, table: CsvTable, given: Mapping[int, str], declared: Mapping[int, DataField] = {}
+    ) -> None:
+        """`given`: the kinds that the user has named, by the column's place.
+
+        `declared`: the fields as which an app reads the columns.
+        """
+        self._declared = {
+            at: kind for at, one in declared.items() if (kind := _DECLARED_KINDS.get(one.type.kind))
+        }
         self._table = table
         self._given = given
         self._finders = {
@@ -67,14 +82,23 @@ class CsvKinds:
     def kinds(self) -> dict[int, str]:
         """By the column's place."""
         names = {"decimal": "number", "null": "text"}
-        found = {at: one.data_type().kind for at, one in self._finders.items()}
+        found = {
+            at: self._declared_kind(at) or one.data_type().kind for at, one in self._finders.items()
+        }
         return {at: names.get(kind, kind) for at, kind in found.items()} | dict(self._given)
+
+    def _declared_kind(self, at: int) -> str | None:
+        """A declaration does not make a file fail to load, and a `str` gets dates in ISO 8601."""
+        kind, finder = self._declared.get(at), self._finders[at]
+        if kind == "number":
+            return kind if finder.has_only_numbers else None
+        return None if finder.data_type().kind in ("date", "datetime") else kind
 
     def warnings(self) -> Iterator[str]:
         """Why columns that look like numbers or times are text."""
         table, spelled = self._table, self._table.options.spelled
         for at, finder in self._finders.items():
-            for doubt in finder.doubts():
+            for doubt in () if self._declared_kind(at) else finder.doubts():
                 name = table.names[at] or "*"
                 typed = spelled("column", f"{name}={doubt.looks_like}")
                 if doubt.option:

@@ -5,6 +5,7 @@ Most cells are spelled as JSON spells them, and are copied. `TextReader` reads e
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache, partial
@@ -20,7 +21,7 @@ from flowlog.schema.text_reading import Option, TextReader, TwoMeaningsError
 
 from .csv_table import CsvBlock, CsvError, CsvTable
 from .file_rows import RowBlock, RowErrors
-from .json_rows import is_json
+from .json_rows import is_json, members_of
 
 EVIDENCE_ROWS: Final = 100_000
 """So many rows are searched for cells that show a column's convention."""
@@ -28,6 +29,8 @@ _SHOWN_CHARACTERS: Final = 60
 _ALIKE_DIGITS: Final = str.maketrans("23456789", "11111111")
 """Numbers that differ only in these digits fit the same conventions."""
 _REMEMBERED_DATES: Final = 4096
+_GUARDED: Final = re.compile(r"'\s*[-=+@]")
+"""Exports put an apostrophe before a cell that a spreadsheet would take for a formula."""
 
 
 class CsvColumn(NamedTuple):
@@ -35,12 +38,14 @@ class CsvColumn(NamedTuple):
 
     kind: a `DataType.column_kind`, or "number", which keeps the digits as they are.
     if_empty: the JSON of an empty cell; None leaves out the field.
+    has_empty_text: a cell of two quotes is empty text, whatever `if_empty` is.
     """
 
     at: int
     field: str
     kind: str
     if_empty: str | None
+    has_empty_text: bool = False
 
 
 def declared_column(at: int, field: DataField) -> CsvColumn:
@@ -54,8 +59,12 @@ def declared_column(at: int, field: DataField) -> CsvColumn:
     return CsvColumn(at, field.stored_name, kind, '""' if is_text else "null")
 
 
-def named_columns(table: CsvTable, kinds: Mapping[int, str]) -> list[CsvColumn]:
+def named_columns(
+    table: CsvTable, kinds: Mapping[int, str], declared: Mapping[int, DataField] = {}
+) -> list[CsvColumn]:
     """All columns, by their names in the header. They are text unless `kinds` has their place.
+
+    The fields in `declared` say what an empty cell is.
 
     Raises:
         CsvError: two have one name.
@@ -64,7 +73,14 @@ def named_columns(table: CsvTable, kinds: Mapping[int, str]) -> list[CsvColumn]:
     for at, name in enumerate(table.names):
         kind = kinds.get(at, "text")
         if_empty = None if not name else '""' if kind == "text" else "null"
-        columns.append(CsvColumn(at, name or f"column_{at + 1}", kind, if_empty))
+        has_empty_text = False
+        if (field := declared.get(at)) and field.type.kind not in ("json", "union"):
+            is_text = field.type.kind in ("text", "bytes")
+            has_empty_text = is_text and field.type.is_optional
+            if_empty = (
+                '""' if is_text and not has_empty_text else declared_column(at, field).if_empty
+            )
+        columns.append(CsvColumn(at, name or f"column_{at + 1}", kind, if_empty, has_empty_text))
     for name, count in Counter(one.field for one in columns).items():
         if count > 1:
             raise CsvError(f"{table.name} has {count} columns named {name!r}", hint="rename one")
@@ -91,6 +107,11 @@ class CsvConverter:
     def warnings(self) -> Iterator[str]:
         """What was assumed so far."""
         for writer in self._writers:
+            if guarded := writer.guarded_text:
+                yield (
+                    f"{shown_cell(self._table, writer.column.at, guarded)} keeps its apostrophe; if"
+                    " flowlog has added that for spreadsheets, export again with --keep-formulas"
+                )
             if text := writer.reader.short_year:
                 yield (
                     f"{shown_cell(self._table, writer.column.at, text)} has no century; such years"
@@ -105,7 +126,18 @@ class CsvConverter:
         values = block.columns[0].join(["{", *pieces, "}"])
         if self._writers[0].column.if_empty is None:
             values = [b"{" + one[2:] if one.startswith(b"{,") else one for one in values]
+        if columns := [one.column for one in self._writers if one.column.has_empty_text]:
+            for at, raw in enumerate(block.raws()):
+                if b'""' in raw and at not in errors:
+                    values[at] = self._with_empty_texts(values[at], raw.decode(), columns)
         return values, errors
+
+    def _with_empty_texts(self, value: bytes, row: str, columns: Sequence[CsvColumn]) -> bytes:
+        """The CSV parsers do not say whether an empty cell had quotes."""
+        mark = re.escape(self._table.separator)
+        cells = re.findall(rf'( *"(?:[^"]|"")*+"|[^{mark}]*)(?:{mark}|$)', row)
+        empty = {one.field: "" for one in columns if cells[one.at].strip() == '""'}
+        return msgspec.json.encode({**members_of(value), **empty}) if empty else value
 
 
 class _CellWriter:
@@ -113,6 +145,8 @@ class _CellWriter:
 
     def __init__(self, table: CsvTable, column: CsvColumn, is_first: bool) -> None:
         self.column = column
+        self.guarded_text = ""
+        """The first text that matches `_GUARDED`."""
         self._table = table
         self._start = f"{'' if is_first else ','}{_json(column.field)}:"
         # Where commas separate the cells, a number without quotes has a decimal point.
@@ -152,6 +186,11 @@ class _CellWriter:
 
     def _cell_json(self, text: str) -> str | None:
         kind, reader = self.column.kind, self.reader
+        if _GUARDED.match(text):
+            if kind in ("text", "bytes", "json"):
+                self.guarded_text = self.guarded_text or text
+            else:
+                text = text[1:]
         if kind in ("text", "bytes"):
             return _json(text) if text else self.column.if_empty
         if text.strip() in MISSING:

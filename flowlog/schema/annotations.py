@@ -166,6 +166,7 @@ class _AnnotationReader:
         stored_name = (uses_alias and field.alias) or field.name
         has_default = field.default is not NO_DEFAULT or field.factory is not NO_DEFAULT
         may_be_unset = msgspec.UnsetType in typing.get_args(_without_notes(hint))
+        default = self._default(field)
         return DataField(
             field.name,
             described,
@@ -174,7 +175,8 @@ class _AnnotationReader:
                 one for one in dict.fromkeys(field.other_names) if one != stored_name
             ),
             is_required=not (has_default or field.may_be_unset),
-            default=self._default(field),
+            default=default,
+            computes_default=has_default and default is None and not may_be_unset,
             may_be_unset=field.may_be_unset or may_be_unset,
             hint=field.hint,
         )

@@ -9,7 +9,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from .model import DECIMAL_PRECISION, NULL, SCALAR_CLASSES, DataField, DataType, Kind
+from .model import (
+    DECIMAL_PRECISION,
+    NULL,
+    SCALAR_CLASSES,
+    UNKNOWN_DEFAULT,
+    DataField,
+    DataType,
+    Kind,
+)
 
 _PREFERRED: Final[Sequence[set[Kind]]] = (
     {"decimal", "datetime", "time", "duration", "uuid", "bytes"},
@@ -51,15 +59,42 @@ def for_columns(described: DataType) -> DataType:
 
 
 def _record(record: DataType) -> DataType:
-    omits = record.omits_defaults
+    """Any producer may leave out a field that has a default."""
     fields = [
-        DataField(one.stored_name, for_columns(one.type), default=one.default if omits else None)
+        DataField(
+            one.stored_name,
+            for_columns(one.type),
+            other_names=one.other_names,
+            default=_default(one),
+            default_tags=(record.tag,) if record.tag else (),
+        )
         for one in record.fields
     ]
+    omits = record.omits_defaults or any(one.has_default for one in fields)
     if record.tag:
         name, tag = record.tag
         fields.insert(0, DataField(name, DataType("text" if isinstance(tag, str) else "int")))
     return DataType("record", fields=tuple(fields), form=record.form, omits_defaults=omits)
+
+
+def _default(field: DataField) -> str | None:
+    if field.default is None:
+        return UNKNOWN_DEFAULT if field.computes_default else None
+    # A default has its bytes in base 64, whatever the field's spelling is.
+    is_misspelled = any(one.kind == "bytes" and one.spelling for one in field.type.walk())
+    is_empty = field.default in ("null", '""', "[]", "{}")
+    return UNKNOWN_DEFAULT if is_misspelled and not is_empty else field.default
+
+
+def with_times_in_text(described: DataType) -> DataType:
+    """For SQL, which compares ISO 8601 text as dates or times, also if it is declared as `str`."""
+    if described.kind == "text":
+        return replace(described, spelling="times")
+    return replace(
+        described,
+        items=(*described.items[:-1], *map(with_times_in_text, described.items[-1:])),
+        fields=tuple(replace(one, type=with_times_in_text(one.type)) for one in described.fields),
+    )
 
 
 def combined(
@@ -97,10 +132,21 @@ def combined(
         by_name.setdefault(field.name, []).append(field)
     for name, same in by_name.items():
         own, inner = combined([one.type for one in same], are_alternatives=are_alternatives)
-        defaults = {one.default for one in same if one.default or are_alternatives}
-        is_sure = len(defaults) == 1 and (len(same) == len(types) or not are_alternatives)
-        fields.append(DataField(name, own, default=defaults.pop() if is_sure else None))
+        is_in_all = len(same) == len(types) or not are_alternatives
+        fields.append(replace(_with_common_default(same, is_in_all), type=own))
         paths += [(name, *path) for path in inner]
     detailed = max(types, key=lambda one: (one.scale or 0, one.precision or 0, one.is_unsigned))
-    omits = any(one.default for one in fields)
+    omits = any(one.omits_defaults for one in types)
     return replace(detailed, items=tuple(items), fields=tuple(fields), omits_defaults=omits), paths
+
+
+def _with_common_default(same: Sequence[DataField], is_in_all: bool) -> DataField:
+    """If only some members of a union have a field, only their tags show where its default applies."""
+    are_tagged = all(one.default_tags for one in same)
+    tags = tuple(tag for one in same for tag in one.default_tags if are_tagged)
+    defaults = {one.default for one in same if one.default is not None}
+    if len(defaults) != 1 or not (is_in_all or are_tagged):
+        default = UNKNOWN_DEFAULT if any(one.has_default for one in same) else None
+    else:
+        [default] = defaults
+    return replace(same[0], default=default, default_tags=tags)

@@ -18,6 +18,8 @@ def finder_for(declared: DataType, depth: int = 1) -> TypeFinder:
     """For a result of `declarations.for_columns`."""
     if declared.kind == "null":
         return TypeFinder(depth=depth)
+    if declared.spelling == "times":
+        return _TimeTextFinder(replace(declared, spelling=""), depth)
     if declared.kind in SCALAR_CLASSES:
         return _ScalarFinder(declared, depth)
     return (_MapFinder if declared.kind == "map" else _NestedFinder)(declared, depth)
@@ -76,6 +78,23 @@ class _ScalarFinder(TypeFinder):
         return Doubt(path, *self._misfit, reason, looks_like)
 
 
+class _TimeTextFinder(_ScalarFinder):
+    """Text, unless all values are ISO 8601 of one type: dates, local times or instants."""
+
+    def __init__(self, declared: DataType, depth: int) -> None:
+        super().__init__(declared, depth)
+        self._times = TypeFinder(only_iso=True)
+
+    def add(self, value: Any, place: Any = None) -> None:
+        super().add(value, place)
+        self._times.add(value, place)
+
+    def data_type(self) -> DataType:
+        found = self._times.data_type()
+        is_time = found.kind in ("null", "date", "datetime") and self._times.is_uniform
+        return found if is_time else super().data_type()
+
+
 class _NestedFinder(TypeFinder):
     """A list or a record. Fields that are not declared are inferred."""
 
@@ -92,8 +111,8 @@ class _NestedFinder(TypeFinder):
     def data_type(self) -> DataType:
         if (found := super().data_type()).kind != "record":
             return found
-        defaults = {one.name: one.default for one in self._declared.fields}
-        fields = tuple(replace(one, default=defaults.get(one.name)) for one in found.fields)
+        declared = {one.name: one for one in self._declared.fields}
+        fields = tuple(replace(declared.get(one.name, one), type=one.type) for one in found.fields)
         return replace(self._declared, fields=fields)
 
 

@@ -281,6 +281,16 @@ class TypeFinder:
         return sorted({_CLASS_NAMES.get(one, one.__name__) for one in self._classes})
 
     @property
+    def has_only_numbers(self) -> bool:
+        """Whether all cells spell numbers, even if some may be codes or ids."""
+        return self._counts.keys() <= {"number", "identifier", "not finite"}
+
+    @property
+    def is_uniform(self) -> bool:
+        """Whether all values are of one category."""
+        return len(self._counts) <= 1
+
+    @property
     def awaits_evidence(self) -> bool:
         """Whether the values are text, but further ones may show them to be dates or times."""
         are_dates = self._counts.keys() <= {"date", "naive", "aware"} and len(self.date_orders) > 1
@@ -297,7 +307,7 @@ class TypeFinder:
             return decimal_column(self._whole_digits, self._scale)
         if categories == {"list"} and self.item:
             return DataType("list", items=(self.item.data_type(),))
-        if categories == {"object"} and self.fields and _fit_a_struct(self.fields):
+        if categories == {"object"} and self.fields and fit_a_struct(self.fields):
             fields = (
                 DataField(n, f.data_type(), is_required=False) for n, f in self.fields.items()
             )
@@ -361,7 +371,7 @@ def decimal_column(whole_digits: int, scale: int) -> DataType:
     return DataType("decimal", precision=precision, scale=scale)
 
 
-def _fit_a_struct(names: Collection[str]) -> bool:
+def fit_a_struct(names: Collection[str]) -> bool:
     """SQL ignores case, also in a struct."""
     return len({name.lower() for name in names if name and name.isprintable()}) == len(names)
 

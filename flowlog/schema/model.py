@@ -35,6 +35,8 @@ EXPANDED_MAX: Final = 1000
 DECIMAL_PRECISION: Final = 38
 DECIMAL_SCALE: Final = 18
 """The digits of a decimal column, in all and after the point, if its type declares none."""
+UNKNOWN_DEFAULT: Final = ""
+"""In the types of columns, a default that only the app can compute, or on which apps disagree."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +50,7 @@ class DataType:
     spelling: how pydantic writes bytes or a duration in JSON: "utf8", "base64" (for URLs), "hex" or
         "iso8601" (with years). Without it, bytes are standard base 64, and a duration has no years.
         Inferred dates have the order of day and month here, and text of several kinds has "mixed".
+        Declared text that SQL reads as dates or times, if all of it spells them, has "times".
     symbols: the values of an enum or a `Literal`.
     name: of a record, an enum or the entries of a Protobuf map; or the target of a reference.
     items: the item of a list or a set; the key and the value of a map; the parts of a tuple or a union.
@@ -108,6 +111,8 @@ class DataField:
     other_names: further names under which it is read.
     is_required: False if stored data may lack it.
     default: its default as JSON text. A factory such as `uuid4` has no fixed default.
+    computes_default: it has a default, but no fixed one.
+    default_tags: if there are any, only records with one of these tags have the default.
     may_be_unset: a value may lack it too, as with `NotRequired` and `msgspec.UNSET`.
     hint: its annotation before type variables were filled in. It is neither compared nor stored.
     """
@@ -119,6 +124,8 @@ class DataField:
     is_required: bool = True
     default: str | None = None
     may_be_unset: bool = False
+    computes_default: bool = False
+    default_tags: tuple[tuple[str, str | int], ...] = ()
     hint: Any = field(default=None, compare=False, repr=False)
 
     @property
@@ -128,6 +135,11 @@ class DataField:
     @property
     def read_names(self) -> tuple[str, ...]:
         return self.stored_name, *self.other_names
+
+    @property
+    def has_default(self) -> bool:
+        """Whether a record that lacks the field has another value than null."""
+        return self.default not in (None, "null")
 
     @property
     def is_nullable(self) -> bool:

@@ -106,7 +106,7 @@ _SECOND: Final = r"(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]{1,6})?"
 _ZONE: Final = "(?:Z|[-+](?:0[0-9]|1[0-4]):[0-5][0-9])"
 NO_FORM: Final = PlainForm(r"[^\s\S]")
 PLAIN: Final = {
-    "text": PlainForm(r'[^"\\\x00-\x1f]+', '"'),
+    "text": PlainForm(r"""[^'"\\\x00-\x1f][^"\\\x00-\x1f]*""", '"'),  # ' may guard a formula.
     "bool": PlainForm("true|false"),
     "int": PlainForm(_INT),
     "uuid": PlainForm("[-0-9a-fA-F]{32,36}", '"'),

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
@@ -19,7 +19,7 @@ from uuid import UUID
 import msgspec
 
 from . import spellings
-from .model import DECIMAL_PRECISION, SCALAR_CLASSES, DataType
+from .model import DECIMAL_PRECISION, SCALAR_CLASSES, UNKNOWN_DEFAULT, DataField, DataType
 
 MISFITS: Final = TypeError, ValueError, ArithmeticError, msgspec.ValidationError
 EXACT_IN_DOUBLE: Final = 2**53
@@ -130,17 +130,50 @@ def digits_of(number: Decimal) -> tuple[int, int]:
     return (max(0, len(digits) + exponent), max(0, -exponent - zero_count)) if number else (0, 0)
 
 
-def as_object(described: DataType, value: Any) -> Any:
-    """A record or a map as a dict, with the defaults that its writer left out. Other values stay."""
+def as_object(described: DataType, value: Any, load: Callable[[str], Any] = json.loads) -> Any:
+    """A record or a map as a dict, with the defaults that its writer left out. Other values stay.
+
+    `load` makes a value of a default's JSON.
+    """
     if type(value) is list:
         if described.form == "array" and len(value) <= len(described.fields):
             value = {one.name: part for one, part in zip(described.fields, value, strict=False)}
         elif described.kind == "map" and all(map(_is_pair, value)):  # as from a Parquet file
             return entries if len(entries := dict(value)) == len(value) else value
     if type(value) is dict and described.omits_defaults:
-        missing = (one for one in described.fields if one.name not in value)
-        return value | {one.name: json.loads(one.default) for one in missing if one.default}
+        for one in described.fields:
+            if one.default and one.name not in value and _has_tag(one, value, load):
+                given = [value[name] for name in one.other_names if name in value]
+                value = value | {one.name: given[0] if given else load(one.default)}
     return value
+
+
+def _has_tag(field: DataField, record: dict[str, Any], load: Callable[[str], Any]) -> bool:
+    return not field.default_tags or any(
+        name not in record or record[name] == load(json.dumps(tag, ensure_ascii=False))
+        for name, tag in field.default_tags
+    )
+
+
+def has_unknown_defaults(described: DataType) -> bool:
+    return any(f.default == UNKNOWN_DEFAULT for one in described.walk() for f in one.fields)
+
+
+def unfilled_paths(described: DataType, value: Any) -> Iterator[tuple[str, ...]]:
+    """The fields that a value lacks, and whose default is not known."""
+    value = as_object(described, value)
+    if described.items and type(value) in (list, dict):
+        for item in value.values() if type(value) is dict else value:
+            yield from unfilled_paths(described.items[-1], item)
+    for one in described.fields if type(value) is dict else ():
+        if (
+            one.name not in value
+            and one.default == UNKNOWN_DEFAULT
+            and _has_tag(one, value, json.loads)
+        ):
+            yield (one.name,)
+        elif one.type.fields or one.type.items:
+            yield from ((one.name, *path) for path in unfilled_paths(one.type, value.get(one.name)))
 
 
 def _is_pair(entry: Any) -> bool:

@@ -44,6 +44,16 @@ def type_hint(sources: Mapping[Place, Source], text: str) -> str:
     )
 
 
+def blob_warnings(names: list[str], types: list[object]) -> list[str]:
+    """For a result in CSV or JSON. No app reads the record's own columns from there."""
+    return [
+        f"the bytes in {as_typed(name)} are written as escaped text; for an app to read them,"
+        " select their base64(), or use flowlog export"
+        for name, kind in zip(names, types, strict=True)
+        if re.search(r"\bBLOB\b", str(kind)) and not name.startswith("_")
+    ]
+
+
 def mentions(text: str, name: str) -> bool:
     return re.search(rf"(?i)(?<!\w){re.escape(name)}(?!\w)", text) is not None
 

@@ -20,7 +20,7 @@ from flowlog.frames.records import TopicOptions
 from flowlog.frames.source import Source, Watch
 from flowlog.frames.topics import TopicSource, open_topics
 from flowlog.registry.display import Decoder
-from flowlog.streams.topology.names import TYPES_SUFFIX
+from flowlog.streams.topology.names import TYPES_SUFFIX, name_and_version
 
 MAIN: Final = "main"
 Place = tuple[str, str]
@@ -29,7 +29,7 @@ Place = tuple[str, str]
 _PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _NEEDS_WORKER: Final = (
     "SHOW TABLES lists them; the tables of an app need a running worker, and with ACLs"
-    " Describe on its group and its input topics"
+    " Describe on its group and its input topics, and after a rebuild Read on its topic of versions"
 )
 _DOTTED: Final = re.compile(r'"([\w-]*\.[\w.-]*)"')
 
@@ -139,6 +139,7 @@ class Catalog:
         if name in topics or len(topics) == 1:
             return self._open_topic(name if name in topics else topics[0], text)
         tables = [] if topics else self._tables(name, None)
+        tables = [one for one in tables if name_and_version(one[0])[1] == 1] or tables
         if len(tables) == 1:
             return self._open_table((MAIN, name), tables[0])
         if meanings := [*map(as_typed, topics), *(as_typed(*one) for one in tables)]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Mapping
 from typing import Any, Final, Literal
 
 import pyarrow as pa
@@ -17,6 +18,22 @@ _NESTED: Final = re.compile(r"(?s)(STRUCT|TUPLE|MAP)\(.*|.*\]")
 _NOT_IN_PARQUET: Final = re.compile(r"\b(VARIANT|UNION|BIT|BIGNUM|UHUGEINT|TIME WITH TIME ZONE)\b")
 _RESTORED: Final = {"uuid": pa.uuid(), "interval": pa.duration("us")}
 """DuckDB would give a UUID as text, and an interval in a type that Parquet lacks."""
+_MONTHS: Final = "year({0}) != 0 or month({0}) != 0"
+_FOR_PARQUET: Final = {
+    "uuid": "{0}::blob",
+    "interval": f"if({_MONTHS}, error('{HAS_MONTHS}'), epoch_us({{0}}))",
+    "other with intervals": "{0}::varchar",
+}
+_FOR_JSON: Final = {
+    **dict.fromkeys(
+        ("timestamp with time zone", "time with time zone"),
+        r"regexp_replace({0}::varchar, '[-+]\d\d$', '\0:00')",
+    ),
+    "interval": f"if({_MONTHS},"
+    " {0}::varchar, if(epoch_us({0}) < 0, '-PT', 'PT')"
+    " || rtrim(rtrim((abs(epoch_us({0})) * 0.000001)::varchar, '0'), '.') || 'S')",
+}
+"""The spellings that apps read: an offset has its minutes, and a duration is ISO 8601."""
 
 
 def conversions(names: list[str], types: list[Any], cells: Cells, *, has_months: bool) -> str:
@@ -25,9 +42,9 @@ def conversions(names: list[str], types: list[Any], cells: Cells, *, has_months:
     for number, (name, kind) in enumerate(zip(names, types, strict=True), 1):
         value, words = f"#{number}", re.sub(r"""".*?"|'.*?'""", "", str(kind))
         if cells == "json":
-            value = f"coalesce(to_json({value})::varchar, 'null')"
+            value = f"coalesce(to_json({_converted(value, kind, _FOR_JSON)})::varchar, 'null')"
         elif cells == "flat" and _NESTED.fullmatch(str(kind)):
-            value = f"to_json({value})::varchar"
+            value = f"to_json({_converted(value, kind, _FOR_JSON)})::varchar"
         elif (
             cells != "typed"
             or _NOT_IN_PARQUET.search(words)
@@ -35,39 +52,41 @@ def conversions(names: list[str], types: list[Any], cells: Cells, *, has_months:
         ):
             value += "::varchar"
         else:
-            value = _stored(value, kind)
+            value = _converted(value, kind, _FOR_PARQUET)
         parts.append(f"{value} as {quoted(name)}")
     return ", ".join(parts)
 
 
-def _needs_restoring(kind: Any) -> bool:
+def _type_name(kind: Any) -> str:
+    is_other = kind.id not in ("enum", "interval") and "INTERVAL" in str(kind)
+    return "other with intervals" if is_other else str(kind.id)
+
+
+def _contains(kind: Any, names: Collection[str]) -> bool:
     if kind.id in ("list", "map", "struct"):
-        return any(_needs_restoring(one) for _, one in kind.children)
-    return kind.id in _RESTORED or (kind.id != "enum" and "INTERVAL" in str(kind))
+        return any(_contains(one, names) for _, one in kind.children)
+    return _type_name(kind) in names
 
 
-def _stored(value: str, kind: Any) -> str:
-    """With the bytes of each UUID and the microseconds of each interval."""
-    if not _needs_restoring(kind):
+def _converted(value: str, kind: Any, forms: Mapping[str, str]) -> str:
+    """`forms` has the expression for each type that is converted, at any depth."""
+    if not _contains(kind, forms):
         return value
     item = f"item{len(str(kind))}"  # An inner type has a shorter name.
     match kind.id:
-        case "uuid":
-            return f"{value}::blob"
-        case "interval":
-            return f"if(year({value}) != 0 or month({value}) != 0, error('{HAS_MONTHS}'), epoch_us({value}))"
         case "list":
-            return f"list_transform({value}, lambda {item}: {_stored(item, kind.child)})"
+            return f"list_transform({value}, lambda {item}: {_converted(item, kind.child, forms)})"
         case "map":
-            return f"map_from_entries(list_transform(map_entries({value}), lambda {item}: {_packed(item, kind)}))"
+            return f"map_from_entries(list_transform(map_entries({value}), lambda {item}: {_packed(item, kind, forms)}))"
         case "struct":
-            return f"if({value} is null, null, {_packed(value, kind)})"
-    return f"{value}::varchar"
+            return f"if({value} is null, null, {_packed(value, kind, forms)})"
+    return forms[_type_name(kind)].format(value)
 
 
-def _packed(value: str, kind: Any) -> str:
+def _packed(value: str, kind: Any, forms: Mapping[str, str]) -> str:
     fields = (
-        f"{quoted(n)} := {_stored(f'({value}).{quoted(n)}', one)}" for n, one in kind.children
+        f"{quoted(n)} := {_converted(f'({value}).{quoted(n)}', one, forms)}"
+        for n, one in kind.children
     )
     return f"struct_pack({', '.join(fields)})"
 
@@ -79,7 +98,7 @@ def result_schema(schema: Any, types: list[Any]) -> Any:
 
 def _restored(field: Any, kind: Any) -> Any:
     held = field.type
-    if held == pa.string() or not _needs_restoring(kind):
+    if held == pa.string() or not _contains(kind, _FOR_PARQUET):
         return field
     if kind.id == "list":
         return field.with_type(pa.list_(_restored(held.value_field, kind.child)))

@@ -16,17 +16,17 @@ import duckdb
 
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
-from flowlog.frames.source import ColumnsChangedError, Watch
+from flowlog.frames.source import ColumnsChangedError, Source, Watch
 from flowlog.registry.display import open_decoder
 
 from . import lockdown
-from .advice import type_hint, type_warnings, whole_row_warnings
+from .advice import blob_warnings, type_hint, type_warnings, whole_row_warnings
 from .catalog import Catalog, Decoding
 from .hidden_fields import topics_to_search
 from .needs import Needs, describes, syntax_tree
 from .problems import Problem, keyword_hint, quoting_hint
 from .result_cells import HAS_MONTHS, Cells, conversions, result_schema
-from .stored_types import stored_type_attempts
+from .stored_types import keys_in_other_case, stored_type_attempts
 from .views import UNREAD, Views
 
 T = TypeVar("T")
@@ -198,6 +198,8 @@ class Query:
         self._attempts: Iterator[str] | None = None
         self._type_error: BaseException | None = None
         """What the attempts with stored types are to avoid."""
+        self._as_structs: dict[Source, set[str]] = {}
+        """The columns of maps that are read as stored."""
         self._described: set[str] = set()
         self._warned: set[str] = set()
         catalog.open_dotted(text)
@@ -227,6 +229,9 @@ class Query:
                     failure = views.failure or error
                 else:
                     self._attempts = None
+                    if self._finds_keys_in_other_case():
+                        afterwards.callback(self._read_maps_as_structs)
+                        continue
                     afterwards.callback(self._warn_of_columns)
                     yield result
                     if not self.is_select:
@@ -234,6 +239,23 @@ class Query:
                         self._connection.commit()
                     return
             self._recover(failure)
+
+    def _finds_keys_in_other_case(self) -> bool:
+        is_found = False
+        for source in self.catalog.sources.values():
+            for column, key in keys_in_other_case(source, self.text):
+                if column not in self._as_structs.setdefault(source, set()):
+                    is_found = True
+                    self._as_structs[source].add(column)
+                    self.watch.warnings[f"case {column}"] = (
+                        f"the statement reads {column} as stored, where text compares as text,"
+                        f" because it writes the key {key!r} in another case"
+                    )
+        return is_found
+
+    def _read_maps_as_structs(self) -> None:
+        for source, columns in self._as_structs.items():
+            source.read_as_stored(columns)
 
     def _look_beyond_samples(self) -> None:
         for topic in self.catalog.topics:
@@ -249,10 +271,12 @@ class Query:
                 )
 
     def _warn_of_columns(self) -> None:
-        """Once, however often the statement runs."""
-        for text in type_warnings(self.catalog.sources, self.needs) + whole_row_warnings(
-            self._tree, self.needs
-        ):
+        self._warn_once(type_warnings(self.catalog.sources, self.needs))
+        self._warn_once(whole_row_warnings(self._tree, self.needs))
+
+    def _warn_once(self, warnings: list[str]) -> None:
+        """However often the statement runs."""
+        for text in warnings:
             if text not in self._warned:
                 self._warned.add(text)
                 self.watch.warnings[text] = text
@@ -269,6 +293,8 @@ class Query:
         if self._type == duckdb.StatementType.EXPLAIN:
             relation = relation.project("unnest(string_split(trim(#2, chr(10)), chr(10))) as plan")
         names, types = relation.columns, relation.types
+        if cells in ("flat", "json"):
+            self._warn_once(blob_warnings(names, types))
         if rows_max is not None:
             relation = relation.limit(rows_max)
         relation = relation.project(conversions(names, types, cells, has_months=self._has_months))
@@ -329,7 +355,9 @@ class Query:
 
     def _try_stored_types(self, failure: BaseException) -> None:
         if self._attempts is None:
-            self._attempts = stored_type_attempts(self.catalog.sources.values(), self.text)
+            self._attempts = stored_type_attempts(
+                self.catalog.sources.values(), self.text, self._as_structs
+            )
             self._type_error = self._explained(failure)
         assert self._type_error is not None
         self.watch.warnings.pop("stored", None)

@@ -155,6 +155,14 @@ FIELD_TYPES = {
     "class": FieldType(Line | None, lambda rng: rng.choice([None, _line(rng)]), "jsonb", False),
     "classes": FieldType(list[Line], _some(_line), "jsonb[]", False),
 }
+IN_FILES = FIELD_TYPES | {
+    "optional uuid": FieldType(UUID | None, lambda rng: rng.choice([None, _uuid(rng)]), ""),
+    "optional text": FieldType(str | None, lambda rng: rng.choice([None, "", _text(rng)]), ""),
+    "digits": FieldType(str, lambda rng: str(_int(rng, 5)), ""),
+    "instants": FieldType(list[datetime], _some(_aware), ""),
+    "durations": FieldType(list[timedelta], _some(FIELD_TYPES["duration"].draw), ""),
+}
+"""With the types whose spelling in a file is easily mistaken."""
 POSTGRES_TYPES = """
 CREATE TYPE colour AS ENUM ('blue', 'red'); CREATE DOMAIN prices AS numeric(30,6)[];
 CREATE DOMAIN inner_domain AS bigint; CREATE DOMAIN nested_domain AS inner_domain

@@ -46,7 +46,7 @@ STORED_ORDER = json.loads("""{"version": 1, "type": {"kind": "record", "name": "
   {"name": "at", "type": {"kind": "datetime", "is_optional": true, "has_zone": false}},
   {"name": "state", "is_required": false, "default": "\\"open\\"", "type": {"kind": "union",
    "items": [{"kind": "text", "symbols": ["open", "done"]}, {"kind": "int"}]}},
-  {"name": "ref", "type": {"kind": "uuid"}, "is_required": false},
+  {"name": "ref", "type": {"kind": "uuid"}, "is_required": false, "computes_default": true},
   {"name": "parts", "is_required": false, "default": "{}",
    "type": {"kind": "map", "items": [{"kind": "int"}, {"kind": "reference", "name": "Order"}]}}]}}""")
 

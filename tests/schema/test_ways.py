@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from flowlog.errors import ConfigError
-from tests.schema.cases import CLASSES, FIELD_TYPES, POSTGRES_TYPES, in_tokyo
-from tests.schema.ways import FORMATS, THROUGH_A_BROKER, WAYS_IN, WAYS_OUT, Trip, plain
+from tests.schema.cases import CLASSES, FIELD_TYPES, IN_FILES, POSTGRES_TYPES, in_tokyo
+from tests.schema.ways import FORMATS, THROUGH_A_BROKER, WAYS_IN, WAYS_OUT, Trip, loaded_back, plain
 
 REFUSED = {
     ("avro", "duration"): (ConfigError, "has no Avro type"),
@@ -22,6 +22,9 @@ REFUSED = {
 """By the way in, and the kind of class or the field type."""
 SORTED_AS_TEXT = {("sqlite", "decimal")}
 """SQLite has no type that both keeps all digits and sorts as a number."""
+HARD_TO_SPELL = {"duration", "instants", "optional uuid", "optional text"}
+NOT_LOADED_BACK = {"float": {"sql jsonl"}, "bytes": {"sql csv", "sql jsonl"}}
+"""SQL writes an infinity as a string, and bytes as escaped text."""
 
 
 def comparable(value, is_set=False):
@@ -89,6 +92,29 @@ def test_each_type_reaches_sql_exports_and_the_console(kind, name, tmp_path, bro
         (random.Random(name).choice([*FORMATS][1:]), "sql and export"),
     ]
     check(kind, name, routes, tmp_path, broker=broker)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [
+        pytest.param(
+            kind, name, marks=pytest.mark.thorough if name in HARD_TO_SPELL else pytest.mark.slow
+        )
+        for kind, name in zip(cycle(["dataclass", "renamed Struct", "pydantic"]), IN_FILES)
+    ],
+)
+def test_each_type_loads_back_from_our_own_files(kind, name, tmp_path, broker):
+    field, rng = IN_FILES[name], random.Random(name)
+    values = [field.draw(rng) for _ in range(12)]
+    trip = Trip(CLASSES[kind](field.hint), field, values, tmp_path, broker=broker)
+    refused = set()
+    # `sql` and `export` write the same Parquet.
+    for way in [*product(["export", "sql"], ["csv", "jsonl"]), ("export", "parquet")]:
+        try:
+            assert loaded_back(*way, trip) == trip.rows, way
+        except (msgspec.DecodeError, ValueError):
+            refused.add(" ".join(way))
+    assert refused == NOT_LOADED_BACK.get(name, set())
 
 
 @pytest.mark.servers

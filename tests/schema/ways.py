@@ -27,7 +27,10 @@ import pyarrow.parquet as pq
 
 import flowlog as fl
 from flowlog.cli.main import main
+from flowlog.client.offsets import OffsetRange
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.frames.raw import read_raw
+from flowlog.frames.source import Watch
 from flowlog.sql.locked import Limits
 from flowlog.sql.locked_process import answer
 from flowlog.streams.serdes.resolve import serde_for
@@ -272,6 +275,24 @@ def _to_text_export(form, trip, rows):
     found = _read(dataclasses.replace(trip, cls=cls), path)
     found.sort(key=lambda one: [plain(getattr(one, name)) for name in trip.order])
     return [(one.id, one.x) for one in found]
+
+
+def loaded_back(command, form, trip):
+    """What an app reads after the rows were written to a file, and `produce` has loaded that."""
+    trip.way_in, cluster, copy = "json", cluster_of(trip.broker), trip.path().name
+    topic, x = _topic(trip, trip.rows)
+    words = (
+        [topic, "--values-only"]
+        if command == "export"
+        else [f"select id, {x} from {topic}", "--file"]
+    )
+    path = _written_by(trip, f".{form}", command, *words)
+    create_topic(cluster, NewTopic(copy, 1))
+    serde = declare(cluster, copy, app="copy", value=trip.cls).value_serde
+    options = ["--format", "csv"] * (form == "csv")
+    assert main(["-b", trip.broker.bootstrap, "produce", copy, str(path), *options]) == 0
+    batches = read_raw(cluster, copy, {0: OffsetRange(0, len(trip.values))}, Watch())
+    return [serde.decode(one) for raw in batches for one in raw["value"].to_pylist()]
 
 
 def _to_console(trip, rows):

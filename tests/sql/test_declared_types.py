@@ -1,7 +1,9 @@
 """The types that apps publish, in SQL, exports and the console."""
 
 import json
-from dataclasses import make_dataclass
+import re
+from contextlib import contextmanager
+from dataclasses import field, make_dataclass
 from datetime import date, timedelta
 from decimal import Decimal
 from uuid import UUID, uuid4
@@ -17,18 +19,23 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.console.decoding import DeclaredFormats, Decoder
 from flowlog.frames import records
+from flowlog.frames.tables import find_tables
 from flowlog.sql import session
 from flowlog.sql.locked import run_locked
+from flowlog.streams.control.live_versions import live_names
+from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.control.type_log import TypeEntry, TypeLog
 from flowlog.streams.records import Windowed
 from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.cli.conftest import _as_if_alone, ask, flowlog_broker, run
+from tests.docs.blocks import DOCS
 from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until, write
+from tests.io.databases.conftest import pg, server
 from tests.registry.serving import serving
 
-__all__ = ["_as_if_alone", "ask", "flowlog_broker", "run"]
+__all__ = ["_as_if_alone", "ask", "flowlog_broker", "pg", "run", "server"]
 
 TOTALS = [{"total": one} for one in ("9.50", "25.00", "101.00")]
 Sale = make_dataclass("Sale", [("total", Decimal)])
@@ -64,6 +71,8 @@ def test_a_declared_decimal_is_a_number_and_other_fields_stay(
 ):
     write(flowlog_broker, topic, [one | {"note": "a,b"} for one in TOTALS])
     assert sql("select max(total) from $", '"9.50", which is a number in quotes') == ["9.50"]
+    hint = "try_cast(total as decimal(38, 9))"
+    assert sql(f"select max({hint}) from $", hint) == ["101.000000000"]
     declare(cluster, topic, value=Sale)
     monkeypatch.delattr(records.RecordColumns, "_slow_values")
     assert sql("select max(total), sum(total * total), count(note) from $") == [
@@ -160,13 +169,134 @@ def test_a_statement_for_the_stored_types_still_runs(flowlog_broker, cluster, to
     send(producer_of(flowlog_broker), topic, [{"key": "7", "value": one | more} for one in TOTALS])
     for name, condition in {
         "id": "id like '0%'",
-        "day": "year(day) = 2026",
+        "day": "day like '2026%'",
         "_key": "_key != 'x'",
         "us": "strptime(us, '%m/%d/%Y') > date '2026-01-01'",
     }.items():
         assert sql(f"select max(total) from $ where {condition}", f"reads {name} as stored") == [
             "101.00"
         ]
+
+
+def test_iso_times_in_a_str_compare_as_times(flowlog_broker, cluster, topic, sql, ask, tmp_path):
+    declare(
+        cluster,
+        topic,
+        value=make_dataclass("Row", [("due", str), ("seen", list[str]), ("zip", str)]),
+    )
+    times = ["2026-01-01T13:00:00+02:00", "2026-01-01T12:00:00Z"]
+    rows = [{"due": one, "seen": [one], "zip": "10115"} for one in times]
+    write(flowlog_broker, topic, [{}] * 1100 + rows + [{}] * 1100)
+    assert sql("select min(due), min(seen[1]), typeof(min(zip)) from $") == [
+        "2026-01-01 11:00:00+00,2026-01-01 11:00:00+00,VARCHAR"
+    ]
+    ask("export", topic, path := str(tmp_path / "a.parquet"))
+    assert pq.read_table(path)["due"].drop_null().to_pylist() == times
+    write(flowlog_broker, topic, [{"due": "soon"}])
+    assert sql("select min(due) from $") == times[1:]
+
+
+def test_a_maps_key_may_be_written_in_another_case(flowlog_broker, cluster, topic, sql):
+    declare(cluster, topic, value=make_dataclass("Row", [("tags", dict[str, int]), ("id", UUID)]))
+    write(flowlog_broker, topic, [{"tags": {"Size": 3}, "id": str(UUID(int=1))}])
+    assert sql("select tags.Size, cardinality(tags) from $") == ["3,1"]
+    for text in (
+        "tags.size from $",
+        "tags['SIZE'] from $ where id like '0%'",
+        "t.size from (select tags t from $)",
+    ):
+        assert sql(f"select {text}", "the key 'Size' in another case") == ["3"]
+
+
+Part = make_dataclass("Part", [("qty", int, 1)])
+
+
+class Sold(msgspec.Struct, tag=True):
+    qty: int = 1
+
+
+class Closed(msgspec.Struct, tag=True):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "seen"),
+    [
+        (Part, [{}, {"qty": 2}], [{"qty": 1}, {"qty": 2}]),
+        (
+            make_dataclass("Row", [("fee", Decimal | None, Decimal("1.5"))]),
+            [{}, {"fee": None}],
+            [{"fee": 1.5}, {"fee": None}],
+        ),
+        (
+            make_dataclass("Row", [("parts", list[Part])]),
+            [{"parts": [{}]}],
+            [{"parts": [{"qty": 1}]}],
+        ),
+        (
+            Sold | Closed,
+            [{"type": "Sold"}, {"type": "Closed"}],
+            [{"type": "Sold", "qty": 1}, {"type": "Closed"}],
+        ),
+    ],
+)
+def test_a_missing_field_has_the_default_that_the_app_sees(
+    flowlog_broker, cluster, topic, ask, kind, stored, seen
+):
+    declare(cluster, topic, value=kind)
+    write(flowlog_broker, topic, stored)
+    queried = json.loads(ask("sql", "-o", "json", f"select columns('^[^_]') from {topic}"))
+    assert queried == [dict.fromkeys(seen[0]) | one for one in seen]
+    assert list(map(json.loads, ask("export", topic, "--values-only").splitlines())) == seen
+
+
+def test_a_default_that_is_not_known_has_a_warning(flowlog_broker, cluster, topic, sql, run):
+    fields = [("qty", int, 2), ("id", UUID, field(default_factory=uuid4))]
+    declare(cluster, topic, value=make_dataclass("Row", fields))
+    write(flowlog_broker, topic, [{"id": str(uuid4())}, None])
+    assert sql("select count(id), sum(qty) from $") == ["1,2"]
+    write(flowlog_broker, topic, [{}])
+    assert sql("select count(id) from $", warning := "the app may see a default") == ["1"]
+    assert warning in run("export", "-b", flowlog_broker.bootstrap, topic)[2]
+    declare(cluster, topic, app="audit", value=Part)
+    assert sql("select count(qty) from $", warning) == ["0"]
+
+
+def test_a_declaration_does_not_stop_a_csv_file_from_loading(cluster, topic, ask):
+    declare(cluster, topic, value=Part)
+    ask("produce", topic, "--format", "csv", stdin="qty\n7\nmany\n")
+    assert ask("export", topic, "--values-only").split() == ['{"qty":"7"}', '{"qty":"many"}']
+
+
+def test_json_has_intervals_as_apps_read_them(ask):
+    text = "select [interval 0 second, interval 100 second, null, interval 1 month] a, (1, interval 1 day) b"
+    assert json.loads(ask("sql", "-o", "jsonl", text))["a"] == ["PT0S", "PT100S", None, "1 month"]
+
+
+def test_what_a_file_cannot_give_back_has_a_warning(flowlog_broker, topic, sql, run):
+    load = "produce", "-b", flowlog_broker.bootstrap, topic, "--format", "csv"
+    assert "--keep-formulas" in run(*load, stdin="name\n'@ada\n")[2]
+    assert sql("select 'abcd'::blob raw", "base64()") == ["abcd"]
+
+
+def test_the_guides_last_record_of_each_key_holds_after_a_topic_grows(
+    flowlog_broker, topic, sql, ask
+):
+    ask("topics", "partitions", topic, "2")
+    sent = [("moved", 0, 5, 1), ("late", 0, 9, 1), ("late", 0, 8, 2), ("moved", 1, 6, 2)]
+    send(
+        producer_of(flowlog_broker),
+        topic,
+        [
+            {"key": key, "partition": number, "timestamp": 2 * 10**9 + ms, "value": {"n": n}}
+            for key, number, ms, n in sent
+        ],
+    )
+    [query] = re.findall(r'"(from \(from prices[^"]*)"', (DOCS / "guide" / "sql.md").read_text())
+    assert sorted(sql(f"select _key, n from ({query.replace('prices', '$')})")) == [
+        "late,2",
+        "moved,2",
+    ]
 
 
 class Sparse(msgspec.Struct, omit_defaults=True):
@@ -400,3 +530,52 @@ def test_a_worker_publishes_its_topics_tables_and_sources(each_broker, run, tmp_
     ]
     assert sql('select count(type), typeof(max(took)) from "$-tills-events"') == ["0,INTERVAL"]
     assert run_locked(cluster.settings, f"select max(total) from {name}_sales").rows == [["101.00"]]
+
+
+@contextmanager
+def working(broker, folder, code):
+    (folder / "app.py").write_text(f"import flowlog as fl\n{code}")
+    worker = WorkerProcess(f"{folder}/app.py:app", broker.bootstrap, folder, "w", {})
+    worker.start()
+    try:
+        yield worker
+    finally:
+        worker.stop()
+
+
+@pytest.mark.thorough
+def test_an_apps_name_stands_for_its_live_version(flowlog_broker, cluster, topic, sql, tmp_path):
+    admin, both = admin_of(cluster), [topic, f"{topic}.v2"]
+    log = VersionLog(admin, topic)
+    log.propose(log.refresh().then(next=2, step="building"))
+    assert live_names(admin, both) == {topic: topic}
+    assert live_names(admin, both[1:]) == {}
+    log.propose(log.refresh().settled(live=2))
+    assert live_names(admin, both) == {both[1]: topic}
+    write(flowlog_broker, topic, TOTALS)
+    code = f"app = fl.App('{topic}', version=2)\napp.topic('{topic}', value=dict).count(name='n')"
+    with working(flowlog_broker, tmp_path, code) as worker:
+        wait_until(lambda: worker.running() and (both[1], "n") in find_tables(cluster)[0])
+        wait_until(lambda: sql("select sum(value) from $.n") == ["3"])
+        assert sql("select sum(value) from n") == sql('select sum(value) from "$.v2".n') == ["3"]
+        assert run_locked(cluster.settings, f"select sum(value) from {topic}.n").rows == [["3"]]
+
+
+FROM_POSTGRES = """
+import dataclasses, datetime, decimal
+Row = dataclasses.make_dataclass("Row", [("id", int), ("price", decimal.Decimal), ("due", datetime.datetime)])
+app = fl.App("copy", partitions=1)
+app.source("prices", fl.io.postgres("URL", table="t", value=Row))
+"""
+
+
+@pytest.mark.servers
+def test_sql_has_the_types_of_the_table_that_a_source_reads(flowlog_broker, pg, run, sql, tmp_path):
+    pg.sql("CREATE TABLE t (id int PRIMARY KEY, price numeric(9,4), due timestamp)")
+    pg.sql("INSERT INTO t VALUES (9, 9.5, '2026-01-01 12:00'), (10, 100, 'epoch')")
+    count = "sql", "-b", flowlog_broker.bootstrap, "-o", "csv", "select count(*) n from prices"
+    with working(flowlog_broker, tmp_path, FROM_POSTGRES.replace("URL", pg.url)) as worker:
+        wait_until(lambda: worker.running() and run(*count)[1] == "n\n2\n")
+    assert sql("select max(_key), max(price), typeof(max(price)), max(due) from prices") == [
+        '10,100.0000,"DECIMAL(9,4)",2026-01-01 12:00:00'
+    ]

@@ -59,7 +59,10 @@ def test_a_user_reads_what_the_acls_allow_and_is_told_what_they_deny(tmp_path, c
         assert run("admin", "acl", "grant-app", "shop", "--user", "bob")[0] == 0
         declare(worker, "open", key=fl.int64, value=dict)
         query = "alice", "sql", "-o", "csv", "select _key from open"
-        assert "you need Read on the topic APP-flowlog-types-changelog" in run(*query)[2]
+        assert (
+            "you need Read on that app's topic whose name ends in -flowlog-types-changelog"
+            in run(*query)[2]
+        )
         allow("alice", "Describe", "--topic", "shop-flowlog-types-changelog")
         assert "Read on topic 'shop-flowlog-types-changelog'" in run("alice", "export", "open")[2]
         allow("alice", "Read", "--topic", "shop-flowlog-types-changelog")
