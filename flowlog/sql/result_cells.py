@@ -24,16 +24,11 @@ _FOR_PARQUET: Final = {
     "interval": f"if({_MONTHS}, error('{HAS_MONTHS}'), epoch_us({{0}}))",
     "other with intervals": "{0}::varchar",
 }
-_FOR_JSON: Final = {
-    **dict.fromkeys(
-        ("timestamp with time zone", "time with time zone"),
-        r"regexp_replace({0}::varchar, '[-+]\d\d$', '\0:00')",
-    ),
-    "interval": f"if({_MONTHS},"
-    " {0}::varchar, if(epoch_us({0}) < 0, '-PT', 'PT')"
-    " || rtrim(rtrim((abs(epoch_us({0})) * 0.000001)::varchar, '0'), '.') || 'S')",
-}
-"""The spellings that apps read: an offset has its minutes, and a duration is ISO 8601."""
+_FOR_JSON: Final = dict.fromkeys(
+    ("timestamp with time zone", "time with time zone"),
+    r"regexp_replace({0}::varchar, '[-+]\d\d$', '\0:00')",
+)
+"""RFC 3339 requires the minutes of an offset, and so do apps."""
 
 
 def conversions(names: list[str], types: list[Any], cells: Cells, *, has_months: bool) -> str:

@@ -23,8 +23,12 @@ REFUSED = {
 SORTED_AS_TEXT = {("sqlite", "decimal")}
 """SQLite has no type that both keeps all digits and sorts as a number."""
 HARD_TO_SPELL = {"duration", "instants", "optional uuid", "optional text"}
-NOT_LOADED_BACK = {"float": {"sql jsonl"}, "bytes": {"sql csv", "sql jsonl"}}
-"""SQL writes an infinity as a string, and bytes as escaped text."""
+NOT_LOADED_BACK = {
+    "float": {"sql jsonl"},
+    "duration": {"sql jsonl"},
+    "bytes": {"sql csv", "sql jsonl"},
+}
+"""SQL writes an infinity as a string, an interval as 00:01:30, and bytes as escaped text."""
 
 
 def comparable(value, is_set=False):

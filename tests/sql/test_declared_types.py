@@ -268,9 +268,14 @@ def test_a_declaration_does_not_stop_a_csv_file_from_loading(cluster, topic, ask
     assert ask("export", topic, "--values-only").split() == ['{"qty":"7"}', '{"qty":"many"}']
 
 
-def test_json_has_intervals_as_apps_read_them(ask):
+def test_json_keeps_the_released_spelling_of_intervals(ask):
     text = "select [interval 0 second, interval 100 second, null, interval 1 month] a, (1, interval 1 day) b"
-    assert json.loads(ask("sql", "-o", "jsonl", text))["a"] == ["PT0S", "PT100S", None, "1 month"]
+    assert json.loads(ask("sql", "-o", "jsonl", text))["a"] == [
+        "00:00:00",
+        "00:01:40",
+        None,
+        "1 month",
+    ]
 
 
 def test_what_a_file_cannot_give_back_has_a_warning(flowlog_broker, topic, sql, run):
