@@ -17,8 +17,9 @@ from itertools import count
 from math import inf
 from typing import Final, Literal, get_args
 
+from flowlog.errors import FlowlogError
 from flowlog.streams.control.topics import prepare_topics
-from flowlog.streams.errors import NotHereError, StateError, TableMovingError
+from flowlog.streams.errors import NotHereError, TableMovingError
 from flowlog.streams.ports import BY_KEY, Admin, CommitRefusedError, OutRow
 from flowlog.streams.queries.local import LocalTables, ReadOptions
 from flowlog.streams.queries.query import Page, Query
@@ -108,6 +109,9 @@ class WorkerSimulation:
         """Called with the worker whose code runs from now on."""
         self.dies_at: Callable[[Point], bool] = lambda point: False
         """Asked at each point of each worker: true kills it there."""
+        self.exits: list[FlowlogError] | None = None
+        """If a list, it gets the errors that end workers, and `settle` raises the first of them.
+        Otherwise such an error is raised at once, through the steps of other workers too."""
         self.events: list[str] = []
         """What happened, for a report."""
         self.fault_counts: Counter[str] = Counter()
@@ -136,6 +140,26 @@ class WorkerSimulation:
         first = WORKERS_MAX * (len(self._apps) - 1)
         self._slots += [_Slot(f"worker {first + n}", app) for n in range(WORKERS_MAX)]
         app.set_query_service(self.tables)
+
+    def deploy(self, app: RunnableApp, *, is_rolling: bool = False) -> None:
+        """Stop all workers, and leave only machines with this code. They keep their state folders.
+
+        `is_rolling`: the workers of this version start again with the code, one after the other.
+        """
+        own = [one for one in self._slots if one.app.topology().app == app.topology().app]
+        own = own[-WORKERS_MAX:]
+        ending = [slot for slot in self._slots if not is_rolling or slot not in own]
+        self._slots = [*own] if is_rolling else []  # A machine that is not listed stays down.
+        for slot in ending:
+            self._end(slot)
+        self.add_version(app)
+        for old, new in zip(own, self._slots[-WORKERS_MAX:], strict=False):
+            was_running, new.disk = old.worker is not None, old.disk
+            self._slots = [slot for slot in self._slots if slot is not old]
+            if was_running:
+                self._end(old)
+                self._start(new)
+                self.run_for(self.random.uniform(0, 1))
 
     def close(self) -> None:
         """End all workers."""
@@ -201,8 +225,8 @@ class WorkerSimulation:
     def stop_workers(self, app: RunnableApp | None = None) -> None:
         """Stop or kill each worker, or each of one version."""
         for slot in self._slots:
-            if slot.worker is not None and app in (None, slot.app):
-                self.random.choice((self._stop, self._kill))(slot)
+            if app in (None, slot.app):
+                self._end(slot)
 
     def disturb(self, duration_s: float, fault_count: float) -> None:
         """Run for a while, with about so many faults between steps, and as many within steps."""
@@ -231,11 +255,14 @@ class WorkerSimulation:
 
         Raises:
             NotSettledError: that does not happen.
+            FlowlogError: a worker has ended with it.
         """
         end_s, left_s = self._clock.now_s + SETTLE_MAX_S, quiet_s
         while left_s > 0:
             change_count = self.cluster.change_count
             self.run_for(0.25)
+            if self.exits:
+                raise self.exits[0]
             reason = self._busy_reason()
             if change_count != self.cluster.change_count:
                 reason = reason or "it keeps writing"
@@ -287,13 +314,15 @@ class WorkerSimulation:
         self.on_switch(slot.worker)
         try:
             action()
-        except StateError as error:
-            if error.code not in _LOCKED_OUT:
+        except FlowlogError as error:
+            if error.code not in _LOCKED_OUT and self.exits is None:
                 raise
-            self._note(slot, _LOCKED_OUT[error.code])
+            self._note(slot, _LOCKED_OUT.get(error.code, f"exits with {error.code}"))
             slot.worker = None
-            if error.code != "RESET_UNFINISHED":  # Nobody starts this version again.
+            if error.code in ("APP_REPLACED", "APP_NOT_REBUILT"):  # Nobody starts it again.
                 self._slots = [x for x in self._slots if x.app is not slot.app or x.worker]
+            elif self.exits is not None:
+                self.exits.append(error)
         finally:
             self._current, slot.is_in_step = before, False
             self.on_switch(before.worker if before else None)
@@ -411,6 +440,10 @@ class WorkerSimulation:
                 most, self.random.randint(1, self._fetch_limit)
             )
         slot.worker, slot.due_s = worker, self._clock.now_s + self.random.uniform(0, 0.2)
+
+    def _end(self, slot: _Slot) -> None:
+        if slot.worker is not None:
+            self.random.choice((self._stop, self._kill))(slot)
 
     def _stop(self, slot: _Slot) -> None:
         assert slot.worker is not None

@@ -42,7 +42,7 @@ class MemoryAdmin(Admin):
         self._machine = machine or Machine(cluster.clock)
 
     def describe_cluster(self) -> ClusterShape:
-        return ClusterShape("", 1, {})
+        return ClusterShape(self._cluster.id, 1, {})
 
     def in_background(self, call: Callable[[], T]) -> Future[T]:
         future = Future[T]()

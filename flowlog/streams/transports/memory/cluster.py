@@ -59,6 +59,8 @@ class MemoryCluster:
     def __init__(self, clock: VirtualClock | None = None, *, is_incremental: bool = True) -> None:
         """`is_incremental`: groups use the consumer protocol; else the classic one."""
         self.clock = clock or VirtualClock()
+        self.id = ""
+        """Set it in a test that restores a backup: clients notice a restore by another id."""
         self.topics: dict[str, list[Log]] = {}
         self.topic_ids: dict[str, str] = {}
         self.producers: dict[str, Producer] = {}

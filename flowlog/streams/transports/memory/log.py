@@ -92,6 +92,14 @@ class Log:
         del self._open[transaction]
         self._entries.append(None)
 
+    def copy(self) -> Log:
+        """A log with the same records at the same offsets, in which open transactions are aborted."""
+        copy = Log(self.topic, self.partition)
+        copy.start_offset = self.start_offset
+        copy._entries = [None if one and one[1] in self._open else one for one in self._entries]
+        copy._entries += [None] * len(self._open)
+        return copy
+
     def read(self, offset: int = 0, limit: int = 2**31) -> tuple[list[Message], int]:
         """At most `limit` committed records from an offset on, and the offset to read next."""
         messages: list[Message] = []

@@ -1,0 +1,30 @@
+"""A backup of a cluster in memory, with what `flowlog backup` keeps of a real one."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from .cluster import MemoryCluster
+from .group import Group
+
+
+class MemoryBackup:
+    """The topics and offsets of one moment. Transactions that were open then are aborted."""
+
+    def __init__(self, cluster: MemoryCluster) -> None:
+        self._topics = {name: [log.copy() for log in logs] for name, logs in cluster.topics.items()}
+        self._topic_ids, self._settings = dict(cluster.topic_ids), deepcopy(cluster.settings)
+        self._groups = {
+            name: (group.is_incremental, dict(group.offsets))
+            for name, group in cluster.groups.items()
+        }
+
+    def restore(self, cluster: MemoryCluster) -> None:
+        """Stop its clients first. The cluster gets a new id, and the topics keep theirs."""
+        cluster.id = cluster.new_id("cluster")
+        cluster.topics = {name: [log.copy() for log in logs] for name, logs in self._topics.items()}
+        cluster.topic_ids, cluster.settings = dict(self._topic_ids), deepcopy(self._settings)
+        cluster.producers, cluster.groups = {}, {}
+        for name, (is_incremental, offsets) in self._groups.items():
+            cluster.groups[name] = Group(cluster.clock.monotonic_s, is_incremental=is_incremental)
+            cluster.groups[name].offsets = dict(offsets)
