@@ -1,0 +1,156 @@
+"""The user's terminal: runs command lines, and follows the advice of each refusal literally."""
+
+import re
+from dataclasses import replace
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.offset_checks import missing_input
+from flowlog.streams.control.reset import connector_notes
+from tests.streams.life.model import BrokenRuleError
+from tests.streams.life.program import FOLDS, STREAM_SINKS
+from tests.streams.simulation import commands
+
+COMMANDS = {}
+"""By their first words. Each takes the life and the other words, and tells the model what it means."""
+REPEATS_MAX = 3
+
+
+def command(name):
+    return lambda function: COMMANDS.setdefault(f"flowlog {name}", function)
+
+
+def enter(life, line):
+    """Run a command line. After a refusal, follow the advice, which may be to run it again."""
+    while line:
+        life.tell(f"$ {line}")
+        words, before = line.split(), _stored(life)
+        if (run := COMMANDS.get(" ".join(words[:3]))) is None:
+            raise BrokenRuleError(4, f"the advice needs {' '.join(words[:3])}", line)
+        try:
+            return run(life, words[3:])
+        except FlowlogError as error:
+            if gone := before - _stored(life):
+                raise BrokenRuleError(4, f"{error.code} comes after a change", gone) from error
+            line = follow(life, error, line)
+
+
+def _stored(life):
+    """The live version, and the identities of its topics."""
+    prefix, ids = f"{life.model.program.id}-", life.cluster.topic_ids
+    return {life.versions().live, *(one for one in ids.items() if one[0].startswith(prefix))}
+
+
+def follow(life, error, line=""):
+    """`line`: the refused command, or "" if a worker has exited. Returns the line to enter next."""
+    life.tell(f"{error.code}: {error} | hint: {error.hint} | try: {error.try_command}")
+    life.followed.append(str(error))
+    if life.followed.count(str(error)) > REPEATS_MAX or len(life.followed) > 10 * REPEATS_MAX:
+        raise BrokenRuleError(4, f"the advice of {error.code} does not help", error)
+    if line and (flag := re.search(r"--accept-[a-z-]+", error.hint)):
+        return f"{line} {flag[0]}"
+    for phrase, remedy in REMEDIES.items():
+        if phrase in error.hint:
+            remedy(life)
+            return line
+    if not error.try_command:
+        hint = re.sub(r"\d+", "N", error.hint)[:50]
+        raise BrokenRuleError(4, f"{error.code} has no command to try ({hint})", error)
+    enter(life, error.try_command)
+    is_instead = error.try_command.startswith(("flowlog app reset", "flowlog app rebuild"))
+    return "" if is_instead else line
+
+
+def drop_letters(life):
+    enter(life, "flowlog dlq drop shop")
+
+
+def start_live_version(life):
+    wanted, life.program = life.program, life.model.program
+    life.deploy()
+    life.settle()
+    life.program = wanted
+
+
+def rebuild_instead(life):
+    wanted, life.program = life.program, life.snapshots[-1].model.program
+    life.settle()
+    life.edit(replace(wanted, version=wanted.version + 1))
+    enter(life, "flowlog app rebuild shop.py")
+
+
+REMEDIES = {
+    "replay the letters, or drop them": drop_letters,
+    "start one: it has to finish": start_live_version,
+    "and run flowlog app rebuild; or": rebuild_instead,
+}
+"""Advice in words, by a phrase of the hint."""
+
+
+@command("app reset")
+def reset(life, words):
+    life.stop()
+    life.program = replace(life.program, version=life.model.program.version)
+    app, has_code = life.load(), words[0].endswith(".py")
+    topology = app.topology() if has_code else None
+    notes = "\n".join(connector_notes("shop", topology, life.cluster.topics))
+    is_warned = any(missing_input(life.simulation.admin, ["orders"], topology))
+    life.finish(commands.reset(app, has_code=has_code))
+    emptied = re.findall(r"sink (\S+) appends all results again: empty its target", notes)
+    if "get all results again" in notes:
+        emptied = life.program.having(STREAM_SINKS)
+    for sink in emptied:
+        life.tell(f"empty the target of {sink}, as the command says")
+        life.outside.targets[sink].rows.clear()
+    life.model.deploy(life.program)
+    life.model.read_all_again()
+    life.model.reset_count += 1
+    life.model.recompute([*FOLDS, *emptied], may_lack=is_warned)
+
+
+@command("app rebuild")
+def rebuild(life, words):
+    simulation, app = life.simulation, life.load()
+    run = commands.rebuild(simulation, app, accepts_failures="--accept-failures" in words)
+
+    def unless_done(admin):
+        versions = life.versions()
+        if versions.live != life.program.version or versions.replaced:
+            run(admin)
+
+    life.model.may_call |= life.model.numbers
+    life.finish(unless_done, after_kill=lambda: simulation.stop_workers(app))
+    simulation.start_workers(1)
+    life.model.deploy(life.program)
+    life.model.read_all_again()
+    life.model.recompute(FOLDS)
+
+
+@command("dlq replay")
+def replay(life, words):
+    letters = {one.identity: place for one, place in life.letters()}
+
+    def run(admin):
+        store = AppLetters(admin, "shop", None)
+        chosen = [one for one in store.read() if one.identity in letters and not one.is_settled]
+        return store.replay(chosen, 10)
+
+    outcomes = life.finish(run, steps=3)
+    life.model.replay(letters.values())
+    for one in outcomes:
+        if one.state != "replayed":
+            life.tell(f"the letter {letters[one.identity]} is {one.state}: {one.note}")
+
+
+@command("dlq drop")
+def drop(life, words):
+    letters = life.letters()
+    chosen = [one for one, _ in letters]
+    life.finish(lambda admin: AppLetters(admin, "shop", None).ask(chosen, "dropped"), steps=3)
+    life.model.drop([place for _, place in letters])
+
+
+@command("topics delete")
+def delete_topics(life, words):
+    for topic in words:
+        life.simulation.admin.delete_topic(topic)

@@ -1,0 +1,217 @@
+"""What the shop's results may be. It knows records and code, and nothing of topics, offsets or tasks.
+
+For each result and each record it keeps the possible fates: the revision of the function that has
+processed the record, `LETTER` or `ABSENT`. There are several if the record arrived during a change.
+A check narrows them to the fate that it finds, so whatever a result has once had must stay.
+"""
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+from tests.streams.life import records
+from tests.streams.life.program import DERIVED, FOLDS, STREAM_SINKS, TABLE_SINKS
+
+LETTER, ABSENT = "a dead letter", "absent"
+PATHS = {
+    "spent": ("checked", "spent"),
+    "counted": ("counted",),
+    "totals": ("checked", "totals"),
+    "minutes": ("checked",),
+    "turnover": ("turnover",),
+    "accounts": (),
+    "forward": ("forward",),
+    "ledger": ("checked",),
+    "parcels": ("checked",),
+    "reminders": (),
+    "mails": ("notify",),
+    "journal": (),
+}
+"""The results that are made of records, each with the steps on its way that may fail."""
+OF_PAYMENTS = "turnover", "accounts", "forward", "journal"
+"""Each number is a payment as well as an order. The other results are made of the orders."""
+
+
+class BrokenRuleError(Exception):
+    """`kind` is the same for failures that are alike."""
+
+    def __init__(self, rule, kind, detail=""):
+        self.kind = f"rule {rule}: {kind}"
+        super().__init__(f"{self.kind}: {detail}")
+
+
+@dataclass
+class Seen:
+    """rows: by result, pairs of a key and its marks. letters: the open ones, as (step, number)."""
+
+    rows: dict
+    letters: list
+    calls: list
+
+
+class ShopModel:
+    def __init__(self, program):
+        self.program = program
+        self.numbers = set()
+        self.in_flight = set()
+        """The records since the last check: any code since then may have read them."""
+        self.expired = set()
+        self.lost = set()
+        """The records that a restore of the broker has removed. A source reads its own again."""
+        self.may_call = set()
+        self.dropped = set()
+        """The records whose letters the user has dropped. They need no new letter."""
+        self.reset_count = 0
+        self.fates = defaultdict(dict)
+
+    def send(self, number):
+        for numbers in self.numbers, self.in_flight, self.may_call:
+            numbers.add(number)
+        for result in self.program.having(PATHS):
+            self.fates[result][number] = {self._fate(result, number)}
+
+    def deploy(self, program):
+        old, self.program = self.program, program
+        for result in program.having(PATHS):
+            fates = self.fates[result]
+            for number in self.numbers:
+                if result not in old.parts:  # If it was there before, it may have kept its rows.
+                    kept = fates.get(number, set())
+                    if result not in program.backfilled:
+                        fates[number] = kept | {ABSENT}
+                    else:
+                        fates[number] = kept | self._read_again(result, number, may_lack=True)
+                if number in self.in_flight:
+                    fates[number].add(self._fate(result, number))
+
+    def recompute(self, results, *, may_lack=False):
+        """`may_lack`: the user has accepted that expired records are missing."""
+        for result in self.program.having(results):
+            self.fates[result] = {n: self._read_again(result, n, may_lack) for n in self.numbers}
+
+    def read_all_again(self):
+        """Every step is called again. What a stream lacks may arrive, but nothing a second time."""
+        self.may_call |= self.numbers
+        for result in self.program.having((*STREAM_SINKS, "forward")):
+            for number, fates in self.fates[result].items():
+                if fates & {LETTER, ABSENT}:
+                    fates.add(self._fate(result, number))
+
+    def replay(self, letters):
+        self.may_call |= {number for _, number in letters}
+        for result, number, fates in self._behind(letters):
+            if fates & {LETTER, ABSENT}:
+                fates.discard(LETTER)
+                fates.add(self._fate(result, number))
+
+    def drop(self, letters):
+        self.dropped |= {number for _, number in letters}
+        for _, _, fates in self._behind(letters):
+            if LETTER in fates:
+                fates.remove(LETTER)
+                fates.add(ABSENT)
+
+    def go_back_to(self, backup):
+        """The model after the broker's restore. Targets may keep the results of the lost records."""
+        for number in sorted(self.numbers - backup.numbers):
+            backup.lost.add(number)
+            backup.send(number)
+        for sink in STREAM_SINKS:
+            for number, fates in self.fates[sink].items():
+                backup.fates[sink].setdefault(number, {ABSENT}).update(fates - {LETTER, ABSENT})
+        return backup
+
+    def _behind(self, letters):
+        for step, number in letters:
+            for result, fates in self.fates.items():
+                if step in PATHS[result] and number in fates:
+                    yield result, number, fates[number]
+
+    def _fate(self, result, number):
+        program = self.program
+        if number in self.lost and (result in OF_PAYMENTS or "source" not in program.parts):
+            return ABSENT
+        if any(records.fails(step, number) for step in program.broken.intersection(PATHS[result])):
+            return ABSENT if program.skips else LETTER
+        return program.revisions.get(result, 0)
+
+    def _read_again(self, result, number, may_lack):
+        fates = {self._fate(result, number)}
+        if LETTER in fates and number in self.dropped:
+            fates.add(ABSENT)
+        if may_lack and number in self.expired and result not in OF_PAYMENTS:
+            fates.add(ABSENT)
+        return fates
+
+    def _key(self, result, number):
+        if result == "minutes":
+            time_ms = records.time_of(number)
+            return records.user_of(number), time_ms - time_ms % (self.program.minutes * 60_000)
+        of = {"totals": records.shelf_of, "forward": records.payee_of}
+        return of.get(result, records.user_of)(number)
+
+    # Checks
+
+    def check(self, seen):
+        """Call it when the app is at rest. Raises BrokenRuleError."""
+        for result in self.program.having(PATHS):
+            self._check_records(result, seen)
+        spent = dict(seen.rows.get("spent", ()))
+        derived = {
+            "odd": {key: marks for key, marks in spent.items() if records.is_odd(marks)},
+            "named": spent,
+            "overall": {"all": sorted(one for marks in spent.values() for one in marks)},
+        }
+        for table in self.program.having(DERIVED):
+            _compare(2, "a derived table", table, dict(seen.rows[table]), derived[table])
+        for sink in self.program.having(TABLE_SINKS):
+            table = dict(seen.rows[TABLE_SINKS[sink]])
+            _compare(3, "a table's sink", sink, dict(seen.rows[sink]), table)
+        if repeated := set(seen.calls) - self.may_call:
+            raise BrokenRuleError(1, "outside calls are repeated", sorted(repeated))
+        self.in_flight, self.may_call = set(), set()
+
+    def _check_records(self, result, seen):
+        rule, what = (2, "a table") if result in FOLDS else (3, "a stream's sink")
+        if result in ("accounts", "forward"):
+            rule, what = 1, "an aggregate"
+        found = {}
+        for key, marks in seen.rows[result]:
+            for number, revision in (divmod(one, 100) for one in marks):
+                if number in found:
+                    raise BrokenRuleError(rule, f"{what} has a record twice", f"{result}, {number}")
+                if key != self._key(result, number):
+                    raise BrokenRuleError(rule, f"{what} has a wrong key", f"{result}, {key}")
+                found[number] = revision
+        for number, fates in self.fates[result].items():
+            has_letter = any((step, number) in seen.letters for step in PATHS[result])
+            fate = found.get(number, LETTER if has_letter and LETTER in fates else ABSENT)
+            if fate == ABSENT and result == "reminders" and not self._is_due(number):
+                continue
+            if fate not in fates:
+                detail = (
+                    f"{number} in {result} is {fate}, not {' or '.join(sorted(map(str, fates)))}"
+                )
+                if fate != ABSENT:
+                    raise BrokenRuleError(rule, f"{what} has a result of other code", detail)
+                if LETTER in fates:
+                    raise BrokenRuleError(1, f"{what} lacks a failed record's letter", detail)
+                record = "an expired record" if number in self.expired else "a record"
+                raise BrokenRuleError(rule, f"{what} lacks {record}", detail)
+            self.fates[result][number] = {fate}
+
+    def _is_due(self, number):
+        """Whether a later order of its user must have fired its timer."""
+        return any(
+            records.user_of(later) == records.user_of(number)
+            and records.time_of(later) > records.time_of(number) + records.TIMER_MS
+            for later in self.numbers - self.lost
+        )
+
+
+def _compare(rule, what, name, found, expected):
+    for key in sorted(found.keys() | expected.keys()):
+        has, wanted = found.get(key) or None, expected.get(key) or None
+        if has != wanted:
+            fault = "has a stale row" if wanted else "keeps a row that is gone"
+            detail = f"{name}[{key}] is {has}, not {wanted}"
+            raise BrokenRuleError(rule, f"{what} {fault if has else 'lacks a row'}", detail)

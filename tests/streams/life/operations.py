@@ -1,0 +1,222 @@
+"""What happens to an app over the years. Each operation is a function of the life, which is at rest."""
+
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass, replace
+
+from tests.streams.life.advice import enter
+from tests.streams.life.program import DERIVED, FOLDS, NEEDS, SINKS
+from tests.streams.life.records import FAILING
+
+OPERATIONS = {}
+
+
+class NotNowError(Exception):
+    """The operation finds nothing to act on. It does not count as covered."""
+
+
+@dataclass(frozen=True)
+class Operation:
+    """`needs`: the app starts with one of these parts. `is_quiet`: no records arrive meanwhile."""
+
+    run: Callable
+    needs: tuple
+    is_quiet: bool
+
+
+def operation(*needs, is_quiet=False):
+    def add(run):
+        OPERATIONS[run.__name__] = Operation(run, needs, is_quiet)
+        return run
+
+    return add
+
+
+def one_of(life, choices):
+    if not choices:
+        raise NotNowError
+    return life.random.choice(choices)
+
+
+def revised(life):
+    """The program with another function for a table. A step may also break, or be fixed."""
+    program = life.program.raised("revisions", one_of(life, life.program.having(FOLDS)))
+    if life.chance(0.5):
+        return program
+    return replace(program, broken=program.broken ^ {one_of(life, program.having(FAILING))})
+
+
+def add(life, choices, *, backfill):
+    parts, backfilled = life.program.parts, life.program.backfilled
+    new = {one_of(life, [x for x in choices if x not in parts and parts >= NEEDS.get(x, set())])}
+    backfilled = backfilled | new if backfill else backfilled - new
+    life.edit(replace(life.program, parts=parts | new, backfilled=backfilled))
+    life.deploy()
+
+
+def next_version(life, program):
+    life.edit(replace(program, version=program.version + 1))
+
+
+# Deploys
+
+
+@operation()
+def change_function(life):
+    life.edit(revised(life))
+    life.deploy(is_rolling=life.chance(0.5))
+
+
+@operation()
+def change_form(life):
+    program = life.program
+    table = one_of(life, [one for one in program.having(FOLDS) if program.forms.get(one, 0) < 2])
+    life.edit(program.raised("forms", table))
+    life.deploy()
+
+
+@operation()
+def revert_code(life):
+    """Deploy the previous code of this version again."""
+    now = life.program
+    earlier = [one.model.program for one in life.snapshots]
+    earlier = [replace(one, version=now.version) for one in earlier]
+    if not (earlier := [one for one in earlier if one != now]):
+        change_function(life)
+        life.check()
+    life.edit(earlier[-1] if earlier else now)
+    life.deploy()
+
+
+@operation()
+def add_table(life):
+    add(life, FOLDS, backfill=False)
+
+
+@operation()
+def add_derived_table(life):
+    add(life, DERIVED, backfill=False)
+
+
+@operation("counted", "totals", "odd", "overall")
+def remove_table(life):
+    program = life.program
+    table = one_of(life, [one for one in program.having((*FOLDS, *DERIVED)) if one != "spent"])
+    life.edit(replace(program, parts=program.parts - {table, f"{table}-copy"}))
+    life.deploy()
+
+
+@operation("counted", "totals", "odd", "named", "overall")
+def bring_table_back(life):
+    """A release is taken back for a while, and then deployed again."""
+    program = life.program
+    remove_table(life)
+    life.sell(4)
+    life.check()
+    life.edit(program)
+    life.deploy()
+
+
+@operation()
+def backfill_table(life):
+    add(life, ("counted", "totals", "turnover"), backfill=True)
+
+
+# Commands
+
+
+@operation()
+def rebuild(life):
+    program = revised(life)
+    if "minutes" in program.parts and life.chance(0.5):
+        program = replace(program, minutes=program.minutes + 2)
+    next_version(life, program)
+    enter(life, "flowlog app rebuild shop.py")
+
+
+@operation()
+def reset(life):
+    life.edit(revised(life))
+    enter(life, "flowlog app reset shop.py")
+
+
+def have_letters(life):
+    if life.program.skips:
+        raise NotNowError
+    if not life.letters():
+        life.edit(replace(life.program, broken=frozenset(life.program.having(FAILING))))
+        life.deploy()
+        life.sell(len(FAILING))
+        life.check()
+
+
+def fix_all(life):
+    if life.program.broken:
+        life.edit(replace(life.program, broken=frozenset()))
+        life.deploy()
+
+
+@operation(is_quiet=True)
+def replay_letters(life):
+    have_letters(life)
+    if life.chance(0.7):
+        fix_all(life)
+    enter(life, "flowlog dlq replay shop")
+
+
+@operation(is_quiet=True)
+def drop_letters(life):
+    have_letters(life)
+    enter(life, "flowlog dlq drop shop")
+
+
+# Time and accidents
+
+
+@operation(is_quiet=True)
+def expire_input(life):
+    """Retention deletes the orders and commands that the app has read."""
+    for topic in "orders", "shop-accounts-commands":
+        for log in life.cluster.topics.get(topic, ()):
+            log.start_offset = log.stable_offset
+    life.model.expired |= life.model.numbers
+
+
+def a_dump(life):
+    """A check since the last reset. An earlier dump has the rows that the user was told to delete."""
+    counts = [one.model.reset_count for one in life.snapshots]
+    return life.random.randrange(counts.index(counts[-1]), len(counts))
+
+
+@operation(*SINKS, is_quiet=True)
+def restore_target(life):
+    sink, at = one_of(life, life.program.having(SINKS)), a_dump(life)
+    life.sell(3)
+    life.check()
+    if life.chance(0.5):
+        life.tell("a minute passes")
+        life.cluster.clock.advance(60)
+        life.settle()
+    life.stop()
+    life.tell(f"restore the target of {sink} to check {at}")
+    life.outside.targets[sink].restore(life.snapshots[at].dumps[sink])
+
+
+@operation(is_quiet=True)
+def restore_broker(life):
+    """The code of that time is deployed too. The targets stay, or go back at least as far."""
+    at = one_of(life, range(len(life.snapshots)))
+    life.sell(3)
+    life.check()
+    life.stop()
+    del life.snapshots[at + 1 :]
+    life.tell(f"restore the broker to check {at}")
+    life.snapshots[at].broker.restore(life.cluster)
+    life.model = life.model.go_back_to(deepcopy(life.snapshots[at].model))
+    life.program = life.model.program
+    if life.chance(0.5):
+        at = a_dump(life)
+        life.tell(f"restore the targets to check {at}")
+        for sink, dump in life.snapshots[at].dumps.items():
+            life.outside.targets[sink].restore(dump)
+    life.sell(life.random.choice((0, 10)))

@@ -1,0 +1,66 @@
+"""An app keeps the four rules through deploys, commands and faults; see docs/decisions, 0110."""
+
+import pytest
+
+from tests.streams.life.program import Program, with_needs
+from tests.streams.life.runs import live, run
+from tests.streams.simulation.planted import Bug
+
+SAMPLED = (
+    *("change_function", "revert_code", "add_table"),
+    *("replay_letters", "drop_letters", "expire_input"),
+)
+"""The operations that keep the rules in every app."""
+STORIES = {
+    "rebuild": ("totals ledger forward reminders", "", "backfill_table rebuild"),
+    "reset": ("spent-copy turnover forward", "spent", "change_form add_derived_table"),
+    "restore": ("overall source forward", "checked", "restore_broker replay_letters"),
+}
+"""The parts of an app, its broken steps, and its operations."""
+BUGS = {
+    "a reset keeps the letters of records that it reads again": (
+        "reset",
+        Bug("control.reset:_drop_letters", 'store.ask(letters, "dropped", READ_AGAIN)', "pass"),
+    ),
+    "a new version writes results while it is built": (
+        "rebuild",
+        Bug("stored.versions:role_of", "is_live=False", "is_live=True"),
+    ),
+    "a sink ignores the offsets of its target": (
+        "rebuild",
+        Bug("runtime.connectors.sinking:start_offset", "return offset", "return log_start"),
+    ),
+}
+
+
+def tell(story):
+    parts, broken, operations = map(str.split, STORIES[story])
+    return live(0, Program(with_needs(["spent", *parts]), broken=frozenset(broken)), operations)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(1, 30))]
+)
+def test_a_random_life_keeps_the_rules(seed):
+    biography = run(seed, SAMPLED)
+    assert not biography.kind, str(biography)
+
+
+@pytest.mark.parametrize("story", STORIES)
+def test_a_chosen_life_keeps_the_rules(story):
+    biography = tell(story)
+    assert not biography.kind, str(biography)
+    assert biography.done == STORIES[story][2].split()
+
+
+@pytest.mark.thorough
+def test_a_seed_gives_the_same_life():
+    assert tell("rebuild") == tell("rebuild")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_breaks_a_rule(name):
+    story, bug = BUGS[name]
+    with bug.planted():
+        assert tell(story).kind.startswith("rule ")
