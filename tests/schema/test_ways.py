@@ -26,6 +26,7 @@ HARD_TO_SPELL = {"duration", "instants", "optional uuid", "optional text"}
 NOT_LOADED_BACK = {
     "float": {"sql jsonl"},
     "duration": {"sql jsonl"},
+    "durations": {"sql csv", "sql jsonl"},
     "bytes": {"sql csv", "sql jsonl"},
 }
 """SQL writes an infinity as a string, an interval as 00:01:30, and bytes as escaped text."""
