@@ -195,3 +195,9 @@ class AsOfJoin(Operator):
 
 def _version_key(key: bytes, timestamp_ms: int) -> bytes:
     return _VERSIONS.pack(b"v", len(key)) + key + _TIME.pack(timestamp_ms)
+
+
+def key_in_row(stored_key: bytes) -> bytes:
+    """The record key in the stored key of a waiting record or of a version."""
+    is_record = stored_key.startswith(b"r")
+    return stored_key[_RECORD.size :] if is_record else stored_key[_VERSIONS.size : -_TIME.size]

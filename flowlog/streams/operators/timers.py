@@ -194,5 +194,10 @@ def _stored_key(name: str, key: bytes) -> bytes:
     return name.encode() + b"\0" + key
 
 
+def key_of_timer(stored_key: bytes) -> bytes:
+    """The record key in a timer's key."""
+    return stored_key.partition(b"\0")[2]
+
+
 def _unhandled(name: str) -> ValueError:
     return ValueError(f'no function handles timer "{name}": add one with @STEP.on_timer("{name}")')

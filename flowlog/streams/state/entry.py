@@ -129,3 +129,8 @@ class StoreCache:
         """Called once the flushed changes are stored: evict the least recently used."""
         if len(self._young) > cache_entries // 2:
             self._old, self._young = self._young, {}
+
+
+def leading_key(row_key: bytes) -> bytes:
+    """The key at the start of a row's key, where its length comes first as a uint32."""
+    return row_key[4 : 4 + int.from_bytes(row_key[:4])]

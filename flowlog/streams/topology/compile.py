@@ -94,6 +94,9 @@ def compile_topology(
         TopologyError: two steps or stores of one name, a type that is not known.
     """
     nodes = in_order(roots)
+    for node in nodes:
+        for side_store in node.side_stores:
+            side_store.step = node
     _check_names(list(_with_side_stores(nodes)))
     for node in _with_side_stores(nodes):
         node.check()

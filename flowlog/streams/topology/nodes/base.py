@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
+from functools import cached_property
 from typing import Any
 
 from flowlog.streams.errors import StateError, TopologyError
@@ -15,15 +16,18 @@ from flowlog.streams.functions import Form, Function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.operator import Operator, Results, Table
 from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.operators.timers import key_of_timer
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
+from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, prefix_end
 from flowlog.streams.topology.topics import Topic
-from flowlog.streams.windows.kinds import WindowKind
+from flowlog.streams.windows.keys import SPAN_BYTES, SUFFIX_BYTES
+from flowlog.streams.windows.kinds import SessionWindow, SpanWindow, WindowKind
 from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
@@ -203,6 +207,15 @@ class Node:
         """The kind of windows, if its rows are windows: see `WindowedTable.to_table`."""
         return None
 
+    @cached_property
+    def window_bytes(self) -> int:
+        """How many bytes at the end of the keys that it gets are the times of earlier windows."""
+        sizes = [0]
+        for parent in (one for one in self.parents if not one.changes_key):
+            size = SPAN_BYTES if isinstance(parent.window, SessionWindow) else START_BYTES
+            sizes.append(parent.window_bytes + (0 if parent.window is None else size))
+        return max(sizes)
+
     @property
     def side_stores(self) -> list[SideStoreNode]:
         """Its stores, except the one that has its name."""
@@ -372,6 +385,24 @@ class StoreNode(OperatorNode):
         """The store key for a key or a key prefix."""
         return key
 
+    def key_of_row(self, row_key: bytes, *, is_changelog: bool = False) -> bytes:
+        """The record key that a row of the store, or of its changelog, belongs to.
+
+        That key has chosen the row's partition, so it includes no window. A changelog's
+        `INPUTS_KEY` is not a row.
+        """
+        if self.window is None:
+            key = self._given_key(row_key)
+        elif isinstance(self.window, SpanWindow):
+            key = row_key[:-SPAN_BYTES] if is_changelog else row_key[SPAN_BYTES:]
+        else:
+            key = row_key[:-SUFFIX_BYTES] if is_changelog else row_key[START_BYTES:]
+        return key[: -self.window_bytes or None]
+
+    def _given_key(self, row_key: bytes) -> bytes:
+        """The key that the step got, from a row's key. Override it if the two differ."""
+        return row_key
+
     def keys_in(self, store: Store) -> Iterator[bytes]:
         """The keys in the store's order; one with several windows may come several times."""
         if self.window is not None:
@@ -504,12 +535,21 @@ class UserStateNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class SideStoreNode(StoreNode):
-    """One more store of another step; it is no part of the graph."""
+    """One more store of another step; it is no part of the graph.
 
+    step: that step. The compiler sets it.
+    """
+
+    step: Node | None = field(default=None, repr=False)
     key_serde: Serde[Any] | None = None
     value_serde: Serde[Any] | None = None
     state_key_serde: Serde[Any] = BYTES
     state_serde: Serde[Any] = BYTES
+
+    @cached_property
+    def window_bytes(self) -> int:
+        assert self.step is not None, f"{self.name} is not compiled"
+        return self.step.window_bytes
 
     @property
     def is_table(self) -> bool:
@@ -519,6 +559,10 @@ class SideStoreNode(StoreNode):
 @dataclass(eq=False, kw_only=True)
 class ScheduleNode(SideStoreNode):
     """Keeps timers, or updates that are held back."""
+
+    def _given_key(self, row_key: bytes) -> bytes:
+        holds_updates = self.step is not None and self.step.folds
+        return row_key if holds_updates else key_of_timer(row_key)
 
     def build(self, context: StepContext) -> Schedule:
         return Schedule(context.stores[self.name])

@@ -14,6 +14,7 @@ from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.records import Headers
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape
+from flowlog.streams.state.entry import leading_key
 from flowlog.streams.topology.topics import Topic
 
 from .base import SideStoreNode, UserStateNode
@@ -25,6 +26,9 @@ _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
 @dataclass(eq=False, kw_only=True)
 class CommandIdsNode(SideStoreNode):
     """Keeps the outcomes of the commands that had an id."""
+
+    def _given_key(self, row_key: bytes) -> bytes:
+        return leading_key(row_key)
 
     def build(self, context: StepContext) -> StateMaps:
         return StateMaps(context.stores[self.name], BYTES)

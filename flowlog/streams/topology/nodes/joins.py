@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.as_of_join import AsOfJoin
+from flowlog.streams.operators.as_of_join import AsOfJoin, key_in_row
 from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
 from flowlog.streams.operators.foreign_key_join import (
     ForeignKeyResults,
@@ -22,6 +22,7 @@ from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.operators.table_join import TableJoin
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key
 from flowlog.streams.windows.kinds import WindowKind
 
 from .base import FunctionNode, Node, OperatorNode, StoreNode
@@ -106,6 +107,9 @@ class StreamJoinNode(FunctionNode, StoreNode):
             cache_entries=context.cache_entries,
         )
 
+    def _given_key(self, row_key: bytes) -> bytes:
+        return leading_key(row_key)
+
     def refusal_as_new(self, topic: str) -> StateError | None:
         if self.how == "inner" or self.keeps_versions:
             return None
@@ -128,6 +132,9 @@ class AsOfJoinNode(StreamJoinNode):
     after_ms: int = 0
 
     keeps_versions = True
+
+    def _given_key(self, row_key: bytes) -> bytes:
+        return key_in_row(row_key)
 
     @property
     def derived_from(self) -> list[StoreNode]:
@@ -260,6 +267,10 @@ class SubscriptionsNode(StoreNode):
         yield from (f'fk="{field}"' for field in fields if field)
         yield f'{self.table.name}, how="{self.how}"'
 
+    def _given_key(self, row_key: bytes) -> bytes:
+        """The foreign key. The key of the row that refers to it follows."""
+        return leading_key(row_key)
+
     def build(self, context: StepContext) -> Subscriptions:
         return Subscriptions(
             context.stores[self.name],
@@ -284,6 +295,9 @@ class ForeignKeyJoinNode(StoreNode):
     def stored_value(self, stored: bytes) -> tuple[int, bytes]:
         return result_of(stored)
 
+    def _given_key(self, row_key: bytes) -> bytes:
+        return row_key[1:]
+
     def build(self, context: StepContext) -> ForeignKeyResults:
         store = context.stores[self.name]
         return ForeignKeyResults(store, self.state_serde, cache_entries=context.cache_entries)
@@ -299,6 +313,9 @@ class HistoryNode(StoreNode):
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         return context.operator_of(self, TableHistory).value_at
+
+    def _given_key(self, row_key: bytes) -> bytes:
+        return row_key[TIMESTAMP_BYTES : -self.table.window_bytes or None]
 
     def build(self, context: StepContext) -> TableHistory:
         table, serde = context.operator_of(self.table, Table), self.table.result_serde

@@ -21,6 +21,7 @@ from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTime
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import leading_key
 
 from .base import FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
@@ -37,6 +38,9 @@ class StateMapNode(SideStoreNode, UserStateNode):
 
     def wiring(self, delay_ms: int) -> Iterator[str]:
         yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
+
+    def _given_key(self, row_key: bytes) -> bytes:
+        return leading_key(row_key)
 
     def build(self, context: StepContext) -> StateMaps:
         store, serde = context.stores[self.name], self.running_serde(context)
