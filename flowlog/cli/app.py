@@ -25,6 +25,7 @@ from flowlog.streams.control.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.control.matches import with_current_matches
 from flowlog.streams.control.offset_checks import missing_input, moved_offsets, stranded_records
+from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.control.reset import (
     OwnTopics,
     ResetPlan,
@@ -43,6 +44,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .app_rebuild import PLAN_COLUMNS, rebuild_command
+from .app_repartition import repartition_command
 from .apps import is_code, load_app
 from .commands import Group, confirm
 from .deleting import position_in_words, records_in
@@ -83,6 +85,7 @@ def command() -> None:
 
 
 command.add_command(rebuild_command)
+command.add_command(repartition_command)
 
 
 @command.command("describe")
@@ -245,7 +248,7 @@ def resolve_app(admin: Admin, app: str) -> tuple[str, Topology | None]:
 
     if not is_code(app):
         return application_id(app, VersionLog(admin, app).refresh().live), None
-    topology = with_current_matches(admin, load_app(app).topology())
+    topology = with_current_matches(admin, as_placed(admin, load_app(app).topology()))
     return topology.app, topology
 
 
@@ -338,7 +341,7 @@ def problem_rows(
 
     found: list[FlowlogError] = []
     if inventory.is_resetting:
-        found.append(unfinished_reset(inventory.app))
+        found.append(unfinished_reset(inventory.app, inventory.moving_to))
     elif topology is not None:
         found += [*problems(topology, inventory), *moved_offsets(admin, topology, inventory)]
         found += stranded_records(admin, topology, inventory)

@@ -14,6 +14,8 @@ from flowlog.streams.errors import StateError
 FORMAT: Final = 2
 UNNUMBERED: Final = 2
 """The format of data that has no number."""
+REPARTITIONED: Final = "2+repartitioned"
+"""Marks a repartitioned app, so that the releases that would misplace its keys refuse it."""
 
 
 class NewerFormatError(StateError):
@@ -29,5 +31,7 @@ class NewerFormatError(StateError):
 
 def check_format(found: int | str, what: str) -> None:
     """Raises NewerFormatError unless this release reads that format."""
+    if found == REPARTITIONED:
+        return
     if not str(found).isdecimal() or int(found) > FORMAT:
         raise NewerFormatError(what, found)

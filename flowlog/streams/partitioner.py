@@ -6,8 +6,12 @@ Source: `Utils.murmur2` in apache/kafka, clients.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 from zlib import crc32
+
+KeyPartitioner = Callable[[bytes, int], int]
+"""From a key and a partition count to the key's partition."""
 
 _SEED: Final = 0x9747B28C
 _M: Final = 0x5BD1E995

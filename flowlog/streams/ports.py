@@ -261,10 +261,10 @@ class Output(Sender, Protocol):
 class AdminTransaction(Protocol):
     """Records, and the offsets of a group without members."""
 
-    def write(self, part: Partition, row: OutRow) -> None: ...
+    def write(self, part: Partition, *rows: OutRow) -> None: ...
 
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
-        """Commit the records, and the offsets with their metadata."""
+        """Commit the records, and the offsets with their metadata. The next transaction begins."""
 
 
 class Admin(LogAccess, Protocol):
@@ -295,6 +295,8 @@ class Admin(LogAccess, Protocol):
         """Empty if the topic is missing or may not be described."""
 
     def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None: ...
+
+    def add_partitions(self, name: str, total_count: int) -> None: ...
 
     def delete_topic(self, name: str) -> None: ...
 

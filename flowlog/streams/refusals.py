@@ -8,12 +8,24 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.topology.names import reset_topic
 
 
-def unfinished_reset(app: str) -> StateError:
-    """The error for a worker that finds the reset topic."""
+def unfinished_reset(app: str, moving_to: int = 0) -> StateError:
+    """The error for a worker that finds the reset topic. See `Inventory.moving_to`."""
+    if moving_to > 0:
+        return StateError(
+            f"a repartitioning of {app} is running or was interrupted",
+            code="REPARTITION_UNFINISHED",
+            hint="wait for it to finish, or run it again with the app's code",
+            try_command=f"flowlog app repartition APP {moving_to}",
+        )
     return StateError(
         f"a reset of {app} is running or was interrupted: the topic {reset_topic(app)} exists",
         code="RESET_UNFINISHED",
-        hint="wait for it to finish, or run flowlog app reset again with the same options",
+        hint="wait for it to finish, or run flowlog app reset again with the same options"
+        + (
+            "; if you had begun flowlog app repartition, run that again instead"
+            if moving_to
+            else ""
+        ),
     )
 
 

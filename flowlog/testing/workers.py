@@ -51,6 +51,7 @@ _LOCKED_OUT: Final = {
     "APP_REPLACED": "is replaced",
     "APP_NOT_REBUILT": "is abandoned",
     "RESET_UNFINISHED": "meets a reset",
+    "REPARTITION_UNFINISHED": "meets a repartitioning",
 }
 """The errors with which commands end workers."""
 

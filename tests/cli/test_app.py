@@ -569,14 +569,16 @@ def test_a_worker_stops_when_its_tables_do_not_fit_a_topic_that_has_grown(
 ) -> None:
     with pytest.raises(FlowlogError) as caught:
         ran.run_until_it_stops(lambda: ask("topics", "partitions", f"{ran.name}-orders", "4"))
-    assert caught.value.code == "NOT_COPARTITIONED"
-    ask("topics", "partitions", f"{ran.name}-prices", "4")
-    with pytest.raises(FlowlogError, match="the app needs 4") as caught:
-        ran.run_until_it_stops()
     assert caught.value.code == "PARTITIONS_CHANGED"
-    ask(*caught.value.try_command.split()[1:], "--yes")
+    command = caught.value.try_command.replace("APP", ran.file).split()[1:]
+    plan = ask(*command, "--dry-run", "-o", "json")
+    assert f"{ran.name}-spent-changelog" in plan
+    ask(*command, "--yes")
     with ran.worker() as module:
-        wait_until(holds(module.sizes, "2", 1), what="counted anew")
+        wait_until(holds(module.sizes, "2", 1), what="kept")
+        ran.send("orders", 2)
+        wait_until(holds(module.sizes, "2", 2), what="counted on")
+    assert json.loads(ask("app", "describe", ran.file, "-o", "json"))["problems"] == []
 
 
 def test_new_partitions_of_a_topic_are_read(shop: Shop, ask: Ask) -> None:

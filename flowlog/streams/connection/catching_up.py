@@ -17,6 +17,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
@@ -78,6 +79,7 @@ class CatchUp:
                 self.cancelled.wait(10 * PAUSE_S)
 
     def _catch_up(self) -> None:
+        self._topology = as_placed(self._view, self._connection.topology)
         self._until(self._missing_topics)
         self._until(self._backfill)
         writes = self._writes()
@@ -151,9 +153,16 @@ class CatchUp:
     def _backfill(self) -> str:
         parts = self._topology.sub_topologies
         targets = {one.topic.name: targets_of(part, one) for part in parts for one in part.sources}
-        positions = self._view.positions(self._topology.app) if any(targets.values()) else {}
+        positions = (
+            self._view.positions(self._topology.app)
+            if any(targets.values()) or self._topology.placement.number
+            else {}
+        )
         for (topic, number), position in positions.items():
-            for name in targets.get(topic, ()):
+            inherited = (
+                name for one in position.backfills if topic in targets for name in one.targets
+            )
+            for name in (*targets.get(topic, ()), *inherited):
                 if not position.has_filled(name):
                     return f"the backfill of {name} from {Partition(topic, number)}"
         return ""

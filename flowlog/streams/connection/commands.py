@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -31,6 +31,7 @@ from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.reading import WAIT, Reader, encode_key, read_options
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.nodes import DeciderNode
+from flowlog.streams.topology.placement import earlier_partitions
 
 from .connection import Connection
 from .following import Batch
@@ -278,14 +279,29 @@ class Commands:
             end = self._connection.offsets([part], "now")[part]
             for record in self._connection.read(part, start, end):
                 if record.key == wanted:
+                    if not version and dict(record.headers).get(records.VERSION) != b"1":
+                        version = yield from self._earlier_history(part, wanted)
                     version += 1
                     yield self._entry(record, version)
+            if not version:
+                version = yield from self._earlier_history(part, wanted)
             if version >= known:
                 return
             if time.monotonic() > end_s:  # Each partition learns of a commit on its own.
                 raise OutcomeUnknown(f"{part} does not show version {known} of {key!r} yet")
             start = end
             time.sleep(STORE_CHECK_S)
+
+    def _earlier_history(self, home: Partition, key: bytes) -> Generator[HistoryEntry, None, int]:
+        """The events from before a repartitioning moved the key. Returns their count."""
+        version, connection = 0, self._connection
+        for number in earlier_partitions(home.number, len(connection.partitions([home.topic]))):
+            part = Partition(home.topic, number)
+            for record in connection.read(part, None, connection.offsets([part], "now")[part]):
+                if record.key == key:
+                    version += 1
+                    yield self._entry(record, version)
+        return version
 
     def _entry(self, record: ReceivedRecord, version: int) -> HistoryEntry:
         headers = dict(record.headers)

@@ -14,7 +14,7 @@ from flowlog.streams.queries.query import window_of
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.records import Windowed
 from flowlog.streams.state.entry import pack_value
-from flowlog.streams.stored.changelog import INPUTS_KEY, STALE_AFTER_MS
+from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, STALE_AFTER_MS
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import WINDOWS_END, split_span_store_key, split_store_key
@@ -104,12 +104,16 @@ class TableChanges:
         self._read: Offsets = {}
 
     def start(self, connection: Connection) -> Start:
-        if self._rows is None:
-            return self._after or "now"
-        self._ends = connection.offsets(connection.partitions([self.topic]), "now")
-        return "earliest"
+        self._ends = self._after or connection.offsets(connection.partitions([self.topic]), "now")
+        return self._after or "now" if self._rows is None else "earliest"
 
     def take(self, batch: Batch) -> Chunk | None:
+        if batch.offsets.keys() - self._ends.keys() or any(map(self._is_new_split, batch.records)):
+            raise FlowlogError(
+                f"the rows of table {self._node.name} have moved to other partitions",
+                code="FEED_OVERTAKEN",
+                hint="start again with a snapshot, once the app runs",
+            )
         records = [record for record in batch.records if self._is_row(record.key)]
         if self._rows is None:
             return Chunk(records, batch.offsets)
@@ -155,6 +159,10 @@ class TableChanges:
                 hint="a producer wrote something else there; the feed goes on with the next row",
             ) from error
         return key if change.window is None else Windowed(key, *change.window), value
+
+    def _is_new_split(self, record: ReceivedRecord) -> bool:
+        is_split = record.key == INPUTS_KEY and SPLIT_HEADER in dict(record.headers)
+        return is_split and record.offset >= self._ends[Partition(record.topic, record.partition)]
 
     def _is_row(self, key: bytes | None) -> bool:
         """A changelog also has its operator's own entries."""

@@ -83,6 +83,8 @@ class AppTopics:
         self._next_s = self._clock.monotonic_s() + WATCH_S
         self._next_trim_s = self._clock.monotonic_s() + TRIM_S
         self._missing = ""
+        self.has_new_writers = False
+        """Whether more tasks write a repartition topic now. All tasks then need new plans."""
         self._has_grown = self._is_trim_refused = self._has_published = False
         self.maybe_publish_types(is_live=is_live)
 
@@ -162,6 +164,8 @@ class AppTopics:
         """Counts that do not fit are not kept, so that every later check raises too."""
         if any(self.counts.get(name, count) != count for name, count in counts.items()):
             check_partition_counts(self.topology, self.counts | counts)
+            writing = (t for sub in self.topology.sub_topologies if sub.writes for t in sub.topics)
+            self.has_new_writers |= any(counts.get(t, 0) > self.counts[t] for t in writing)
             self.counts.update(counts)
             self._has_grown = True
 

@@ -97,9 +97,9 @@ class ControlLog(Generic[E]):
             raise
         self.next_offset = max(self.next_offset, reader.left[self.part].start)
 
-    def append(self, *entries: E) -> None:
+    def append(self, *entries: E, data_format: int | str = FORMAT) -> None:
         """Create the topic if necessary."""
-        admin, headers = self._admin, [(_FORMAT_HEADER, b"%d" % FORMAT)]
+        admin, headers = self._admin, [(_FORMAT_HEADER, str(data_format).encode())]
         if self.part.topic not in admin.partition_counts():
             # Whatever the broker's default: the topic is tiny, and no worker starts without it.
             has_brokers = admin.describe_cluster().broker_count >= SAFE_REPLICAS

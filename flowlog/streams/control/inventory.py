@@ -36,6 +36,7 @@ from flowlog.streams.topology.names import (
 from flowlog.streams.topology.topology import Topology
 
 from .logs import read_definitions
+from .reset_lock import read_attempts
 
 _KINDS: Final = ("changelog", "repartition")
 _OF_EVERY_APP: Final = DEFINITION_SUFFIX, FAILURES_SUFFIX
@@ -55,6 +56,8 @@ class Inventory:
     fresh: the partitions whose offsets a flowlog command has set; see `NOTHING_READ`.
     definitions: its definition log, oldest first; needs the code.
     unlisted_topics: those that its commits or code name, and that are absent or hidden by ACLs.
+    moving_to: the partition count of an unfinished repartitioning; -1 if the lock does not say yet
+        which command has taken it.
     """
 
     app: str
@@ -68,6 +71,7 @@ class Inventory:
     fresh: frozenset[Partition] = frozenset()
     definitions: tuple[Definition, ...] = ()
     unlisted_topics: frozenset[str] = frozenset()
+    moving_to: int = 0
 
     @property
     def has_first_format(self) -> bool:
@@ -216,7 +220,14 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         frozenset(commits.fresh),
         () if topology is None or reset_topic(app) in counts else read_definitions(admin, app),
         frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
+        _moving_to(admin, app) if reset_topic(app) in counts else 0,
     )
+
+
+def _moving_to(admin: Admin, app: str) -> int:
+    for attempt in read_attempts(admin, app)[-1:]:
+        return attempt.move.placement.partitions if attempt.move else 0
+    return -1
 
 
 def kind_of(app: str, topic: str) -> str | None:

@@ -36,6 +36,7 @@ from .inventory import Inventory, state_folders, take_inventory
 from .letters import open_letters, refuse_unsent_commands
 from .logs import VersionLog, read_definitions
 from .new_failures import BuildFailures
+from .placement_log import as_placed
 from .rebuild_plan import (
     WALL_CLOCK_HINT,
     RebuildFacts,
@@ -72,7 +73,8 @@ class Rebuild:
         *,
         accepts_failures: bool = False,
     ) -> None:
-        """Does not connect yet; `report` receives progress messages."""
+        """`report` receives progress messages."""
+        topology = as_placed(admin, topology)
         self._admin, self._clock = admin, admin.clock
         self._accepts_failures = accepts_failures
         self._failures = BuildFailures(admin, topology)

@@ -79,7 +79,7 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts) -> RebuildPlan:
         role_of(app, version, versions)
     refuse(topology)
     if inventory.is_resetting:
-        raise unfinished_reset(live)
+        raise unfinished_reset(live, inventory.moving_to)
     if inventory.has_first_format:
         raise StateError(
             f"the state of {live} is that of an earlier release, which cannot hand over",

@@ -7,7 +7,7 @@ to the last, and no worker starts meanwhile. Nor does another reset; see `reset_
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
@@ -20,12 +20,22 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.positions import NOTHING_READ
-from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
+from flowlog.streams.topology.names import (
+    CRON_SUFFIX,
+    ROUTED_SUFFIX,
+    application_id,
+    changelog_topic,
+    name_and_version,
+    reset_topic,
+)
+from flowlog.streams.topology.placement import Placement
+from flowlog.streams.topology.routing import with_placement
 from flowlog.streams.topology.topology import Topology
 
 from .inventory import Inventory, kind_of, state_folders, take_inventory
 from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
 from .logs import VersionLog
+from .placement_log import PlacementEntry, PlacementLog
 from .reset_lock import Attempt, ResetLock, read_attempts
 
 OwnTopics = Literal["skip", "reread"] | None
@@ -40,6 +50,7 @@ class ResetFacts:
     ranges: of the partitions of the topics that the app reads.
     begins: where `begin` is in these partitions; empty for the start.
     live: the inventory of the live version, if the code has another version.
+    placement: the one that the app has now.
     """
 
     inventory: Inventory
@@ -52,6 +63,7 @@ class ResetFacts:
     begins: Mapping[Partition, int]
     state: tuple[Path, ...]
     live: Inventory | None
+    placement: Placement = field(default_factory=Placement)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +77,7 @@ class ResetPlan:
         find the changelogs gone.
     rewritten: the sources whose records the app writes again.
     skipped: those of them that are read from their end.
+    placement: the app's new one; None if it stays.
     """
 
     app: str
@@ -76,6 +89,7 @@ class ResetPlan:
     rewritten: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()
     topology: Topology | None = None
+    placement: Placement | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -91,6 +105,8 @@ def survey_reset(
     state_dir: Path | None = None,
 ) -> ResetFacts:
     """Ask the cluster; nothing changes. `app`: the application id."""
+    placement = PlacementLog(admin, app).read().placement
+    topology = topology and with_placement(topology, placement)
     name, inventory = name_and_version(app)[0], take_inventory(admin, app, topology)
     # Also without the code: the caller has then taken `app` from this log.
     versions = VersionLog(admin, name, refuses_hidden=True).refresh()
@@ -109,7 +125,17 @@ def survey_reset(
     members, state = admin.members(app), state_folders(state_dir, app)
     other = None if live == app else take_inventory(admin, live)
     return ResetFacts(
-        inventory, topology, begin, members, attempts, letters, ranges, begins, state, other
+        inventory,
+        topology,
+        begin,
+        members,
+        attempts,
+        letters,
+        ranges,
+        begins,
+        state,
+        other,
+        placement,
     )
 
 
@@ -122,7 +148,7 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
     """
     inventory, topology = facts.inventory, facts.topology
     _refuse_other_version(inventory.app, facts.live)
-    _refuse_running(inventory, facts.members)
+    refuse_running(inventory, facts.members)
     sources = sorted({part.topic for part in facts.ranges})
     app = inventory.app
     _refuse_repeated_commands(inventory, own_topics)
@@ -151,7 +177,42 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
         tuple(rewritten),
         tuple(skipped),
         topology,
+        _next_placement(facts),
     )
+
+
+def _next_placement(facts: ResetFacts) -> Placement | None:
+    """Old records stay in their partitions, so a grown input must be routed after a reset too."""
+    inventory, now = facts.inventory, facts.placement
+    counts, grown, direct = inventory.partition_counts, [], set()
+    for (topic, _), position in inventory.positions.items():
+        if kind_of(inventory.app, topic) or topic.endswith(CRON_SUFFIX) or topic not in counts:
+            continue
+        if not position.stores and not any(one.endswith(ROUTED_SUFFIX) for one in position.sent):
+            direct.add(topic)
+        for store in position.stores:
+            own = counts.get(changelog_topic(inventory.app, store), counts[topic])
+            if counts[topic] > own:
+                grown.append(counts[topic])
+                _refuse_scattered_events(inventory, topic, own)
+    for move in (one.move for one in facts.attempts if one.move):
+        if move.placement.number > now.number:  # It may have grown an aggregate's topics.
+            return Placement(now.number + 1, move.placement.partitions, move.placement.direct)
+    if grown:
+        return Placement(now.number + 1, max(now.partitions, *grown), tuple(sorted(direct)))
+    return Placement(now.number + 1, now.partitions, now.direct) if now.by_crc32 else None
+
+
+def _refuse_scattered_events(inventory: Inventory, topic: str, old_count: int) -> None:
+    count, outcomes = inventory.partition_counts[topic], topic.removesuffix("events") + "outcomes"
+    if count % old_count and (outcomes, 0) in inventory.positions:
+        raise StateError(
+            f"{topic} has grown from {old_count} to {count} partitions, which is not a multiple:"
+            " after a reset its events would not be found",
+            code="PARTITIONS_CHANGED",
+            hint="move the state first; APP is the app's code",
+            try_command=f"flowlog app repartition APP {-(-count // old_count) * old_count}",
+        )
 
 
 def connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) -> Iterator[str]:
@@ -221,7 +282,7 @@ def _whole_topics(topology: Topology | None) -> set[str]:
     return tables.union(*topology.aggregate_topics())
 
 
-def _refuse_running(inventory: Inventory, members: Sequence[GroupMember]) -> None:
+def refuse_running(inventory: Inventory, members: Sequence[GroupMember]) -> None:
     """Raises StateError, APP_RUNS, with the workers' addresses."""
     if not members:
         return
@@ -251,6 +312,11 @@ def apply_reset(admin: Admin, plan: ResetPlan) -> int:
         delete_stores(folder)
     lock.take()
     try:
+        if plan.placement:  # Before the topics are gone that show the growth.
+            with admin.transaction(plan.app):  # It ends that of a killed repartitioning.
+                log = PlacementLog(admin, plan.app)
+                log.prepare()
+                log.append(PlacementEntry(plan.placement))
         left = set(plan.topics).intersection(admin.partition_counts())
         delete_resources(
             admin, plan.app, topics=left, producers=plan.producers, before_step=lock.keep
@@ -260,12 +326,17 @@ def apply_reset(admin: Admin, plan: ResetPlan) -> int:
             metadata = dict.fromkeys(plan.offsets, NOTHING_READ)
             admin.set_offsets(plan.app, plan.offsets, metadata)
         count = _drop_letters(admin, plan, store, lock)
-        lock.keep()
-        _delete_topics(admin, [reset_topic(plan.app)], lambda: None)
+        unlock(admin, plan.app, lock)
     except BaseException:
         lock.release()
         raise
     return count
+
+
+def unlock(admin: Admin, app: str, lock: ResetLock) -> None:
+    """Let workers start again."""
+    lock.keep()
+    _delete_topics(admin, [reset_topic(app)], lambda: None)
 
 
 def _drop_letters(admin: Admin, plan: ResetPlan, store: AppLetters, lock: ResetLock) -> int:

@@ -1,4 +1,4 @@
-"""Lets one reset of an app run at a time.
+"""Lets one reset or repartitioning of an app run at a time.
 
 The lock is the topic `APP.flowlog-reset`. As in the version log, only the first entry with each number
 counts. The holder appends the next entry between its steps. If none comes for `LEASE_S`, another reset
@@ -19,6 +19,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.names import reset_topic
+from flowlog.streams.topology.placement import Placement
 
 from .control_log import ControlLog
 from .creating import RECHECK_AFTER_S
@@ -30,17 +31,26 @@ RENEW_S: Final = 2.0
 POLL_S: Final = 0.5
 
 
+class StateMove(msgspec.Struct, frozen=True):
+    """The goal of a repartitioning, and the partition counts that the app's topics had before it."""
+
+    placement: Placement
+    counts: dict[str, int]
+
+
 class Attempt(msgspec.Struct, frozen=True):
     """A record of the reset topic.
 
     topics, rewritten: those of the `ResetPlan`; a later attempt cannot get them from deleted commits.
     holder: the id of the running reset; "" once it has failed.
+    move: None for a reset.
     """
 
     topics: tuple[str, ...] = ()
     rewritten: tuple[str, ...] = ()
     number: int = 0
     holder: str = ""
+    move: StateMove | None = None
 
 
 def read_attempts(admin: Admin, app: str) -> list[Attempt]:
@@ -52,11 +62,17 @@ class ResetLock:
     """One reset's hold on an app. Its methods raise StateError, RESET_RUNS, if another one has it."""
 
     def __init__(
-        self, admin: Admin, app: str, *, topics: Sequence[str], rewritten: Sequence[str]
+        self,
+        admin: Admin,
+        app: str,
+        *,
+        topics: Sequence[str],
+        rewritten: Sequence[str],
+        move: StateMove | None = None,
     ) -> None:
         self._admin = admin
         self._app = app
-        self._own = Attempt(tuple(topics), tuple(rewritten), holder=uuid4().hex)
+        self._own = Attempt(tuple(topics), tuple(rewritten), holder=uuid4().hex, move=move)
         self._last = Attempt()
         self._renewed_s = 0.0
 
@@ -66,7 +82,8 @@ class ResetLock:
         if not self._last.holder:
             return
         log.warning(
-            "another reset of %s has begun: waiting up to %.0f s to see whether it still runs",
+            "another %s of %s has begun: waiting up to %.0f s to see whether it still runs",
+            self._last_command,
             self._app,
             LEASE_S,
         )
@@ -112,9 +129,13 @@ class ResetLock:
                 last = attempt
         return last
 
+    @property
+    def _last_command(self) -> str:
+        return "repartitioning" if self._last.move else "reset"
+
     def _other_reset(self) -> StateError:
         return StateError(
-            f"another reset of {self._app} is running, or has just ended",
+            f"another {self._last_command} of {self._app} is running, or has just ended",
             code="RESET_RUNS",
             hint="wait for it; run this one again only if the app still needs it",
             try_command=f"flowlog app describe {self._app}",

@@ -15,13 +15,19 @@ from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.refusals import cannot_backfill, unfinished_reset
 from flowlog.streams.stored.start_position import steps_moved_ahead
 from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_of
+from flowlog.streams.topology.compile import in_order
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import changelog_topic, definition_topic
 from flowlog.streams.topology.nodes import (
     StoreNode,
     source_topics,
 )
-from flowlog.streams.topology.topology import Topology, internal_partition_counts
+from flowlog.streams.topology.topology import (
+    Source,
+    SubTopology,
+    Topology,
+    internal_partition_counts,
+)
 
 from .inventory import Inventory
 
@@ -119,7 +125,7 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
     """The errors that would keep a worker from starting, each with a remedy."""
     if inventory.is_resetting:
-        yield unfinished_reset(topology.app)
+        yield unfinished_reset(topology.app, inventory.moving_to)
         return
     for topic, owner in sorted(inventory.taken_topics.items())[:1]:
         yield TopologyError(
@@ -138,32 +144,45 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
     yield from _changed(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
+        read = {topic for topic, _ in inventory.positions}
         try:
-            check_partition_counts(topology, counts)
+            check_partition_counts(topology, counts, counts.keys() - read if read else ())
         except TopologyError as error:
             yield error
 
 
-def check_partition_counts(topology: Topology, counts: Mapping[str, int]) -> dict[str, int]:
+def check_partition_counts(
+    topology: Topology, counts: Mapping[str, int], unread: Collection[str] = ()
+) -> dict[str, int]:
     """How many partitions the internal topics have, or have to have.
 
     Args:
         counts: partition counts of the existing topics.
+        unread: the inputs that are new to the app, and so have not changed.
 
     Raises:
         TopologyError: a source's partition count changed after the app ran, or see
             `internal_partition_counts`.
     """
+    for sub_topology, node in topology.stores():
+        own = counts.get(topology.changelog_of(node), 0)
+        inputs = [source.topic.name for source in sub_topology.sources if not source.is_repartition]
+        for name in inputs if own and not node.is_clock else ():
+            if counts.get(name, own) != own and name not in unread:
+                raise TopologyError(
+                    f"{name} has {counts[name]} partitions, but the state of {node.name} has {own}:"
+                    " its records would not find their keys' state",
+                    code="PARTITIONS_CHANGED",
+                    hint="stop the workers, and move the state; APP is the app's code",
+                    try_command=f"flowlog app repartition APP {-(-counts[name] // own) * own}",
+                )
     wanted = internal_partition_counts(topology, counts)
     for name, count in wanted.items():
         if counts.get(name, count) != count:
             raise TopologyError(
-                f"{name} has {counts[name]} partitions, the app needs {count}: the partition count"
-                " of an input topic has changed",
+                f"{name} has {counts[name]} partitions, but the app needs {count}",
                 code="PARTITIONS_CHANGED",
-                hint="recompute the app's tables; a table that uses the changed topic's own keys"
-                ' also needs .repartition(name="..."), because old records stay in their'
-                " partitions",
+                hint=_UNDO_OR_REBUILD,
                 try_command=f"flowlog app reset {topology.app}",
             )
     return wanted
@@ -246,7 +265,9 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateE
     for sub_topology in topology.sub_topologies:
         for source in sub_topology.sources:
             topic = source.topic.name
-            if not source.is_repartition or topic not in used:
+            if source.route is not None:
+                yield from _not_backfilled_in_order(sub_topology, source, inventory)
+            if not source.is_repartition or source.route or topic not in used:
                 continue
             for name in sorted(targets_of(sub_topology, source)):
                 if name not in inventory.tables:
@@ -254,6 +275,26 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateE
                 elif topic in resumed:
                     topics = topic, changelog_topic(topology.app, name)
                     yield cannot_backfill(name, "it has rows of an earlier run", topics)
+
+
+def _not_backfilled_in_order(
+    sub_topology: SubTopology, source: Source, inventory: Inventory
+) -> Iterator[StateError]:
+    """A routed input is backfilled one partition after the other, from the lowest.
+
+    That is the order of a key's records if the input has only grown to multiples, but not that of time.
+    """
+    topic, counts = source.node.topic.name, inventory.partition_counts
+    positions = [one for part, one in inventory.positions.items() if part[0] == source.topic.name]
+    if not any(len(one.routed.get(source.topic.name, ())) > 1 for one in positions):
+        return
+    fewer, more = sorted((counts.get(topic, 1), counts.get(source.topic.name, 1)))
+    for name, node in sorted(targets_of(sub_topology, source).items()):
+        steps = in_order([node])
+        needs_order = any(one.needs_order for one in steps) and (more % fewer or not node.has_store)
+        is_new = not any(name in one.stores or name in one.sent for one in positions)
+        if is_new and (needs_order or any(one.depends_on_time for one in steps)):
+            yield cannot_backfill(node.name, f"it would not get the partitions of {topic} in order")
 
 
 def _backfills_without_end(topology: Topology, inventory: Inventory) -> Iterator[StateError]:

@@ -10,7 +10,8 @@ from flowlog.base.logs import RARELY
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.names import ROUTED_SUFFIX
+from flowlog.streams.topology.topology import InternalTopic, Topology
 
 from .creating import ESSENTIAL, create, on_new_topic, warn_of_single_replicas
 from .start_checks import check_partition_counts
@@ -55,7 +56,7 @@ def prepare_topics(
         if name not in existing:
             create(admin, name, partitions or -1, {})
     names = [topic.name for topic in topology.external_topics]
-    existing = _wait_for(admin, names)
+    existing = wait_for_partitions(admin, dict.fromkeys(names, 1))
     for name in tables:
         _warn_of_retention(admin, name)
     for topic in topology.external_topics:
@@ -66,12 +67,46 @@ def prepare_topics(
     for internal in topology.internal_topics:
         count = wanted[internal.name]
         if internal.name not in existing:
-            create(admin, internal.name, count, internal.config)
+            create(admin, internal.name, count, internal_config(admin, internal))
         else:
             _check_settings(admin, internal.name, internal.config)
-    counts = _wait_for(admin, [*names, *wanted])
+    counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
+    _warn_of_ignored_count(topology, counts, partitions)
     warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
     return counts | topology.matched_counts()
+
+
+def internal_config(admin: Admin, topic: InternalTopic) -> Mapping[str, str]:
+    """The settings for a new internal topic. A routed topic must take every record of its input."""
+    is_routed = topic.name.endswith(ROUTED_SUFFIX)
+    if is_routed and (size := admin.topic_settings(topic.like[0]).get("max.message.bytes")):
+        return {**topic.config, "max.message.bytes": str(min(int(size) + 1024, 2**31 - 1))}
+    return topic.config
+
+
+def _warn_of_ignored_count(
+    topology: Topology, counts: Mapping[str, int], default: int | None
+) -> None:
+    """Somebody who raises `partitions=` expects more tasks."""
+    asked = {one.name: one.partitions or default or 0 for one in topology.external_topics}
+    for one in topology.internal_topics:
+        if not one.partitions:
+            asked[one.name] = max(asked.get(name, 0) for name in one.like)
+    for name in topology.source_topics():
+        wanted, count = asked.get(name, 0), counts.get(name, 0)
+        if wanted > max(count, topology.placement.partitions):
+            command = f"flowlog topics partitions {name} {wanted}"
+            if topology.internal_topics:
+                command = f"flowlog app repartition APP {-(-wanted // count) * count}"
+            log.warning(
+                "partitions=%d applies only when the app creates a topic, and %s exists with %d. To"
+                " run more tasks: %s",
+                wanted,
+                name,
+                count,
+                command,
+            )
+            return
 
 
 def _joined_count(topology: Topology, topic: str, existing: Mapping[str, int]) -> int | None:
@@ -132,12 +167,12 @@ def _warn_of_other_settings(admin: Admin, topic: str, declared: Mapping[str, str
         )
 
 
-def _wait_for(admin: Admin, names: list[str]) -> dict[str, int]:
-    """Partition counts once all topics are in the metadata with their partitions."""
+def wait_for_partitions(admin: Admin, least: Mapping[str, int]) -> dict[str, int]:
+    """Partition counts once these topics are in the metadata, with at least so many partitions."""
 
     def attempt() -> dict[str, int]:
         counts = admin.partition_counts()
-        if missing := [name for name in names if not counts.get(name)]:
+        if missing := [name for name in least if counts.get(name, 0) < least[name]]:
             raise ClientError(f"topic {missing[0]} does not appear", code=TOPIC_NOT_FOUND)
         return counts
 

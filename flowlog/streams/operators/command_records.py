@@ -9,7 +9,8 @@ All have the aggregate's key. Numbers in headers are decimal text.
 | outcomes | `Verdict` as JSON | `COMMAND_OFFSET`, the command's `ID` and `REPLY`, each `EVENT`, `STATE` |
 
 A command in another partition than its key's is copied there, with `COPY_OF`. The events and the
-outcome of the copy have that value as `SENT_TO`.
+outcome of the copy have that value as `SENT_TO`. So have those of a command that was waiting when a
+repartitioning moved its key; their `COMMAND_OFFSET` is -1.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ The side store is a `StateMaps`. For each remembered id it has `_BY_ID` + id, wi
 `_BY_TIME` + time + id, which orders them for expiry. `_FORWARDED` + partition has the place of
 the last command from there, and the latest time of any: after a reset that partition's task forwards
 them all again.
+
+After a repartitioning, a key's earlier records stay in its old partition. The task there skips its events
+and forwards its commands. The new task reads them too, and treats their commands as forwarded ones.
 """
 
 from __future__ import annotations
@@ -82,6 +85,18 @@ SNAPSHOTS: Final[Serde[Snapshot]] = Serde(
 )
 
 
+def moved_snapshot(
+    key: bytes, stored: bytes, time_ms: int, old_partition: int
+) -> tuple[bytes, tuple[bytes, bytes] | None]:
+    """A snapshot for another partition, and the side store's row that keeps its command offset."""
+    snapshot = _unpack(stored)
+    if snapshot.command_offset < 0:
+        return stored, None
+    row_key = b"%s%s%s%d" % (len(key).to_bytes(4), key, _FORWARDED, old_partition)
+    place = b"%d %d %d %d" % (old_partition, snapshot.command_offset, time_ms, time_ms)
+    return SNAPSHOTS.encode(snapshot._replace(command_offset=-1)), (row_key, place)
+
+
 @dataclass(slots=True)
 class Model:
     """The user's part of an aggregate. The decorators fill it."""
@@ -108,12 +123,15 @@ class Outlet(NamedTuple):
 
     send: topic, key, value, time, headers and the source message.
     is_own_key: whether a key belongs to this partition.
+    has_moved: whether a repartitioning has taken a key away from it.
     """
 
     send: Callable[[str, bytes, bytes, int, Headers | None, Any], object]
     is_own_key: Callable[[bytes], bool]
     wall_clock: Callable[[], int]
     on_failure: OnFailure
+    partition: int
+    has_moved: Callable[[bytes], bool]
 
 
 class _Outcome(NamedTuple):
@@ -168,6 +186,8 @@ class Decider(KeyedStates):
         self._ids = ids
         self._outlet = outlet
         self._skips_failures = skips_failures
+        self._is_replaying = True
+        """Until its first command. Later outcomes are only the echoes of its own."""
         self._new = Snapshot(0, -1, _NEVER, state_serde.encode(model.init()))
         topics = model.topics
         self._handlers = {
@@ -205,15 +225,20 @@ class Decider(KeyedStates):
         self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
     ) -> Iterator[tuple[Any, EventMessage]]:
         key, send, topics = entry.key, self._outlet.send, self._model.topics
-        if entry.value is UNSET and not self._outlet.is_own_key(key):  # another partitioner
-            place = b"%d %d %d" % (message.partition(), message.offset(), time_ms)
-            tags = [*(message.headers() or ()), (records.COPY_OF, place)]
+        offset, copy_of = message.offset(), headers.get(records.COPY_OF)
+        if message.partition() != self._outlet.partition:  # It was waiting when its key moved here.
+            offset, copy_of = -1, copy_of or _place_of(message, time_ms)
+        elif entry.value is UNSET and not self._outlet.is_own_key(
+            key
+        ):  # another partitioner or count
+            tags = list(message.headers() or ())
+            tags += [] if copy_of else [(records.COPY_OF, _place_of(message, time_ms))]
             send(topics.commands, key, raw, time_ms, tags, message)
             return
-        before, copy_of = self._snapshot(entry), headers.get(records.COPY_OF)
+        before, self._is_replaying = self._snapshot(entry), False
         self._ids.begin(key, time_ms)
         # The time tells a topic that was created anew, whose offsets begin again.
-        is_decided = message.offset() <= before.command_offset and time_ms <= entry.timestamp_ms
+        is_decided = 0 <= offset <= before.command_offset and time_ms <= entry.timestamp_ms
         if is_decided or self._is_known_copy(copy_of):
             log.info(_SKIPS, self._model.name, extra=RARELY)
             return
@@ -227,10 +252,14 @@ class Decider(KeyedStates):
             after = self._remember(before, command_id, outcome, self._outlet.wall_clock())
             if outcome.state is not None:
                 after = after._replace(version=outcome.verdict.version, state=outcome.state)
-        self._keep(entry, after._replace(command_offset=message.offset()), time_ms)
+        self._keep(
+            entry,
+            after._replace(command_offset=before.command_offset if offset < 0 else offset),
+            time_ms,
+        )
         self._note_copy(copy_of)
 
-        origin = [(records.COMMAND_OFFSET, b"%d" % message.offset())]
+        origin = [(records.COMMAND_OFFSET, b"%d" % offset)]
         origin += [(records.ID, command_id)] if command_id else []
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
         for at, event in enumerate(events):
@@ -348,27 +377,34 @@ class Decider(KeyedStates):
         before, given = self._snapshot(entry), headers.get(records.VERSION) or b""
         if given.isdigit() and int(given) <= before.version:
             return
+        if entry.value is UNSET and self._outlet.has_moved(entry.key):
+            return
         if given != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
             where = message.topic(), message.partition(), message.offset()
             raise records.broken_events(*where, entry.key, before.version + 1)
-        offset = max(before.command_offset, int(headers.get(records.COMMAND_OFFSET) or -1))
+        state = self._applied(before.state, [raw])
+        offset = self._note_command(entry.key, time_ms, message, headers)
         after = Snapshot(
-            int(given), offset, before.oldest_id_ms, self._applied(before.state, [raw])
+            int(given), before.command_offset if offset < 0 else offset, before.oldest_id_ms, state
         )
         self._keep(entry, after, time_ms)
-        self._ids.begin(entry.key, time_ms)
-        self._note_copy(headers.get(records.SENT_TO))
         tags = [*message.headers(), (records.REPLAYED, b"")]
         yield self._model.events.decode(raw), EventMessage(message, raw, tags)
 
     def _on_outcome(
         self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
     ) -> Iterator[tuple[Any, EventMessage]]:
-        before, command_id = self._snapshot(entry), headers.get(records.ID)
-        offset = int(headers[records.COMMAND_OFFSET])
-        after = before._replace(command_offset=max(before.command_offset, offset))
-        self._ids.begin(entry.key, time_ms)
-        self._note_copy(headers.get(records.SENT_TO))
+        if entry.value is UNSET and self._outlet.has_moved(entry.key):
+            return iter(())
+        before = after = self._snapshot(entry)
+        command_id = headers.get(records.ID)
+        offset = self._note_command(entry.key, time_ms, message, headers)
+        if offset >= 0 and self._is_replaying:
+            # The last command counts, not the highest offset: the topic may have been created anew.
+            verdict = records.decode_verdict(raw)
+            is_repeat = verdict.repeated and offset > before.command_offset
+            if is_repeat or verdict.version >= before.version:
+                after = before._replace(command_offset=offset)
         if command_id and after.oldest_id_ms < time_ms - self._model.remember_ms:
             after = self._forget_expired(after, time_ms)  # The id may have been used before.
         if command_id and self._ids.get(_BY_ID + command_id) is UNSET:
@@ -380,6 +416,18 @@ class Decider(KeyedStates):
             self._keep(entry, after, time_ms)
         return iter(())
 
+    def _note_command(
+        self, key: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
+    ) -> int:
+        """Note that an event's or outcome's command is decided; return its offset here, or -1."""
+        self._ids.begin(key, time_ms)
+        self._note_copy(headers.get(records.SENT_TO))
+        offset = int(headers.get(records.COMMAND_OFFSET) or -1)
+        if message.partition() == self._outlet.partition:
+            return offset
+        self._note_copy(b"%d %d %d" % (message.partition(), offset, time_ms))
+        return -1
+
     def _snapshot(self, entry: Entry) -> Snapshot:
         snapshot: Snapshot = self._new if entry.value is UNSET else entry.value
         return snapshot
@@ -389,6 +437,10 @@ class Decider(KeyedStates):
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)
+
+
+def _place_of(message: Any, time_ms: int) -> bytes:
+    return b"%d %d %d" % (message.partition(), message.offset(), time_ms)
 
 
 def _fits(events: Sequence[bytes], *rest: bytes | None) -> bool:

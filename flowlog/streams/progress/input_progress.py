@@ -45,10 +45,13 @@ class InputProgress:
         "is_loading",
         "is_paused",
         "lag_s",
+        "loads_to_end",
         "received_offset",
     )
 
     def __init__(self, *, is_loading: bool = False) -> None:
+        self.loads_to_end = True
+        """Whether a table is loaded at the partition's end. Otherwise its buffer ends the load."""
         self.is_loading = is_loading
         """Whether it is a table that is read to its end before the task's other topics."""
         self.is_paused = False
@@ -171,7 +174,7 @@ class InputProgress:
         if self.is_loading and self.is_behind and self.complete_s == -inf:
             return False
         self.is_at_end = True
-        self.is_loading = self.is_loading and self.buffered_count > 0
+        self.is_loading = self.is_loading and (self.buffered_count > 0 or not self.loads_to_end)
         return True
 
     def note_more(self) -> None:

@@ -187,6 +187,12 @@ class InputTopic:
         self.progress.note_taken(self._at - begin)
         return self._messages[begin : self._at]
 
+    def load(self, limit: int) -> Sequence[Any]:
+        """Like `take`, during a table's first load, which it may end."""
+        messages = self.take(limit)
+        self.progress.is_loading = bool(self) or not self.progress.is_at_end
+        return messages
+
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
         """The next message, and those after it up to the first whose time is `end_ms` or later."""
         count = FEW_MESSAGES  # mostly the turn ends soon
@@ -354,9 +360,7 @@ class Inputs:
 
     def _take_loading(self, limit: int) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:
-            if topic.progress.is_loading and topic:
-                messages = topic.take(limit)
-                topic.progress.is_loading = bool(topic) or not topic.progress.is_at_end
+            if topic.progress.is_loading and topic and (messages := topic.load(limit)):
                 return topic.name, messages
         return None
 
@@ -365,8 +369,9 @@ class UnorderedInputs(Inputs):
     """The topics of an aggregate. Its own events and outcomes go first, and no topic waits for another."""
 
     def take(self, limit: int, allowed: Allowed | None = None) -> tuple[str, Sequence[Any]] | None:
-        if self.is_loading:
-            return self._take_loading(limit)
+        for topic in self.topics:
+            if topic.progress.is_loading:  # All events go before the first outcome.
+                return (topic.name, topic.load(limit)) if topic else None
         return next(((topic.name, topic.take(limit)) for topic in self.topics if topic), None)
 
     def unconfirmed(self) -> list[str]:

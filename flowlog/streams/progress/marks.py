@@ -37,6 +37,8 @@ NEAR_END: Final = 4
 
 UNKNOWN_WRITER: Final = 2**16 - 1
 """The writer of records without a signature."""
+CARRIED: Final = 2**15
+"""Added to the writer of a record that was in flight when the app was repartitioned."""
 HEADER: Final = "flowlog.time"
 """Set on a record that is later than a downstream window's grace: the writing task's stream time.
 This makes lateness independent of other tasks' progress."""
@@ -64,6 +66,11 @@ def is_idle_mark(message: Any) -> bool:
 def signature(writer: int) -> bytes:
     """What a writer puts after its values."""
     return _SIGNATURE.pack(_MAGIC, writer)
+
+
+def carried_writer(writer: int) -> int:
+    """The number under which a writer's records are carried over a repartitioning."""
+    return CARRIED | writer % UNKNOWN_WRITER
 
 
 def take_signature(message: Any) -> int:

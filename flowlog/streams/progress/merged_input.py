@@ -19,7 +19,7 @@ from typing import Any, Final
 from flowlog.records.native import codec
 
 from .inputs import MANY_MESSAGES, InputTopic
-from .marks import EVERYTHING, UNKNOWN_WRITER, signature, take_signature
+from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, signature, take_signature
 from .order import TopicOrder
 
 HELD_MAX: Final = 200_000
@@ -30,16 +30,32 @@ DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
 _MARK: Final = -1
 _DONE: Final = struct.Struct(">HI")
 
-_Row = tuple[int, int, int, Any]
-"""The time that a message is sorted by, its offset, its writer, and the message."""
+_Row = tuple[Any, int, int, Any]
+"""The time that a message is sorted by (see `_sort_time`), its offset, its writer, and the message."""
+
+
+def unpack_done(done: str, offset: int) -> dict[int, int]:
+    """From `pack_done` and the offset of its commit, each writer's first unprocessed offset."""
+    return {writer: offset + ahead for writer, ahead in _DONE.iter_unpack(b64decode(done))}
 
 
 class MergedInput(InputTopic):
     """One partition of a repartition topic that a task reads in timestamp order."""
 
-    __slots__ = ("_done", "_end_offset", "_last", "_next_offset", "_rows", "order")
+    __slots__ = (
+        "_carried",
+        "_carried_ms",
+        "_done",
+        "_end_offset",
+        "_last",
+        "_next_offset",
+        "_rows",
+        "order",
+    )
 
     is_sorted = True
+    adjusts_times = False
+    """Whether it overrides `_sort_time`."""
 
     def __init__(
         self, name: str, order: TopicOrder, *, is_table: bool, offset: int, done: str
@@ -59,8 +75,12 @@ class MergedInput(InputTopic):
         self._end_offset = offset
         self._next_offset: int | None = offset
         """None if it must be recomputed."""
-        self._done = {w: offset + ahead for w, ahead in _DONE.iter_unpack(b64decode(done))}
+        self._done = unpack_done(done, offset)
         """By writer, the first offset that may be unprocessed."""
+        self._carried: dict[bytes, float] = {}
+        """By key, the sort time of its last `CARRIED` record. Later records of the key have other
+        writers, and must not overtake it."""
+        self._carried_ms = -1.0
 
     def __len__(self) -> int:
         return len(self._rows) - self._at
@@ -73,7 +93,9 @@ class MergedInput(InputTopic):
         rows: list[_Row] = []
         last, done, first_offset = self._last, self._done, messages[0].offset()
         is_native = codec and type(messages) is list and type(messages[0]) is codec.Message
-        at = 0
+        if not self._rows or self._rows[0][0] > self._carried_ms:
+            self._carried.clear()
+        at, carried, adjusts_times = 0, self._carried, self.adjusts_times
         while at < len(messages):
             message = messages[at]
             offset, at = message.offset(), at + 1
@@ -83,11 +105,19 @@ class MergedInput(InputTopic):
             writer, time_ms = take_signature(message), message.timestamp()[1]
             if offset < done.get(writer, 0):
                 continue
+            if adjusts_times:
+                time_ms = self._sort_time(message, time_ms)
             before = last.get(writer)
             if before and time_ms < before[0] and (before[1] >= first_offset or self._has(before)):
                 time_ms = before[0]
+            if CARRIED <= writer < UNKNOWN_WRITER:
+                carried[message.key()] = max(time_ms, carried.get(message.key(), -1))
+                self._carried_ms = max(self._carried_ms, time_ms)
+            elif carried:
+                time_ms = max(time_ms, carried.get(message.key(), -1))
             rows.append((time_ms, offset, writer, message))
-            if is_native and writer != UNKNOWN_WRITER:  # the rest of the writer's run
+            if is_native and writer != UNKNOWN_WRITER and not (carried or adjusts_times):
+                # the rest of the writer's run
                 at = codec.take_suffixed(messages, at, signature(writer), time_ms, writer, rows)
             last[writer] = rows[-1]
         self._end_offset = messages[-1].offset() + 1
@@ -96,13 +126,17 @@ class MergedInput(InputTopic):
             self.sizes.add_sorted(rows)
             self._insert(rows)
             last_offset = max((row[1] for row in last.values()), default=-1)
-            self.order.note_buffered(last_offset=last_offset, latest_ms=self._rows[-1][0])
+            self.order.note_buffered(last_offset=last_offset, latest_ms=int(self._rows[-1][0]))
 
-    def _note_mark(self, message: Any) -> int:
+    def _sort_time(self, message: Any, time_ms: int) -> float:
+        """A fraction of a millisecond may order the records that have the same time."""
+        return time_ms
+
+    def _note_mark(self, message: Any) -> Any:
         """Apply a mark, and return a time that sorts it after its writer's records."""
         writer, time_ms = self.order.note_mark(message)
         last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
-        return int(max(time_ms, last[0] if last else -1))
+        return max(time_ms, last[0] if last else -1)
 
     def _has(self, row: _Row) -> bool:
         at = bisect_left(self._rows, row[:2])
@@ -136,11 +170,11 @@ class MergedInput(InputTopic):
 
     @property
     def head_ms(self) -> int:
-        return self._rows[self._at][0]
+        return int(self._rows[self._at][0])
 
     @property
     def last_ms(self) -> int:
-        return self._rows[self._at - 1][0]
+        return int(self._rows[self._at - 1][0])
 
     @property
     def until_ms(self) -> int:

@@ -10,6 +10,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.names import routed_topic
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -28,6 +29,8 @@ class QueryClient:
         self.owners = Owners(admin_of(cluster), topology.app, topology)
         self.access = cluster.settings.http
         self._cluster = cluster
+        self._counts: dict[int, Mapping[str, int]] = {}
+        """By the number of the app's placement."""
 
     @property
     def global_rows(self) -> GlobalTables:
@@ -49,7 +52,9 @@ class QueryClient:
         return self.owners.get(task_id)
 
     def partition_count(self, sub_topology: SubTopology) -> int:
-        return sub_topology.task_count(self._partition_counts)
+        if (number := self.owners.placement_number) not in self._counts:
+            self._counts[number] = self._fetch_counts()
+        return sub_topology.task_count(self._counts[number])
 
     def topic_id(self, topic: str) -> str:
         return self._topic_ids.get(topic, "")
@@ -57,10 +62,13 @@ class QueryClient:
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
-    @cached_property
-    def _partition_counts(self) -> Mapping[str, int]:
-        topics = self.topology.source_topics()
-        return {topic: len(self._cluster.partitions_of(topic)) for topic in topics}
+    def _fetch_counts(self) -> Mapping[str, int]:
+        """By input, the partition count of the state behind it."""
+        listed, counts = self._cluster.metadata().topics, {}
+        for topic in self.topology.source_topics():
+            route = routed_topic(self.topology.app, topic)
+            counts[topic] = len(self._cluster.partitions_of(route if route in listed else topic))
+        return counts
 
     @cached_property
     def _topic_ids(self) -> Mapping[str, str]:

@@ -16,12 +16,10 @@ from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import NotHereError, StateError, StoreClosedError
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.rekeying import window_in_keys
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
-from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
-from flowlog.streams.windows.kinds import SessionWindow
 
 from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows
@@ -165,7 +163,7 @@ class LocalTables:
         Raises:
             TableMovingError: no worker responded in time.
         """
-        read = partial(self._read, options)
+        read = self._reader(options, query.table)
         if after is not None:  # the cursor names the partition
             if after.partition not in self._partitions(query.table):
                 raise ConfigError(f"table {query.table} has no partition {after.partition}")
@@ -184,8 +182,8 @@ class LocalTables:
 
     def scan(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """The rows of all partitions. Iterating raises the same errors as `find`."""
-        partitions = self._partitions(query.table)
-        return Rows(partial(self._read, options), query, partitions, after=after)
+        read = self._reader(options, query.table)
+        return Rows(read, query, self._partitions(query.table), after=after)
 
     def node(self, table: str) -> tuple[SubTopology, StoreNode]:
         """The table of that name.
@@ -205,6 +203,10 @@ class LocalTables:
 
     def _partitions(self, table: str) -> range:
         return range(self._host.partition_count(self.node(table)[0]))
+
+    def _reader(self, options: ReadOptions, table: str) -> Read:
+        """What reads the partitions for one query."""
+        return partial(self._read, options)
 
     def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
         """The next rows of a partition, from wherever it is."""
@@ -253,6 +255,7 @@ class LocalTables:
         places = self._places.get(table)
         if places is None or places.partition_count != count:
             is_own = any(source.is_repartition for source in sub_topology.sources)
+            is_own &= self._host.topology.partitioner_of(sub_topology) is partition_of
             places = self._places[table] = KeyPlaces(count, is_own=is_own)
         places.learn(partial(self._some_keys, sub_topology, node))
         return places.find(_partitioning_key(node, key))
@@ -268,10 +271,7 @@ class LocalTables:
 
 def _partitioning_key(node: StoreNode, key: bytes) -> bytes:
     """The part of a key that chose its partition: a window's results stay where its records were."""
-    window = window_in_keys(node)
-    if window is None:
-        return key
-    return key[: -SPAN_BYTES if isinstance(window, SessionWindow) else -START_BYTES]
+    return key[: -node.window_bytes or None]
 
 
 class Read(Protocol):

@@ -14,6 +14,7 @@ from typing import Final
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.names import routed_topic
 from flowlog.streams.topology.topology import TaskId, Topology
 
 REFRESH_INTERVAL_S: Final = 0.2
@@ -26,6 +27,8 @@ class Owners:
     def __init__(self, admin: Admin, group: str, topology: Topology) -> None:
         self.problem = ""
         """The error from the last refresh, if it failed."""
+        self.placement_number = 0
+        """As of the last refresh; it grows when the app is repartitioned."""
         self._admin = admin
         self._group = group
         self._topology = topology
@@ -88,12 +91,21 @@ class Owners:
             self._refreshed_s = time.monotonic()
 
     def _find(self) -> dict[TaskId, TaskPosition]:
-        sources = set(self._topology.source_topics())
+        """A client's topology is not placed, so it takes a routed topic for its input."""
+        positions = self._admin.positions(self._group)
+        numbers = {t: sub.number for sub in self._topology.sub_topologies for t in sub.topics}
+        for topic in list(numbers):
+            if (route := routed_topic(self._group, topic)) not in numbers and (
+                route,
+                0,
+            ) in positions:
+                numbers[route] = numbers.pop(topic)
         latest: dict[TaskId, TaskPosition] = {}
-        for (topic, partition), position in self._admin.positions(self._group).items():
-            if topic in sources:
-                task_id = TaskId(self._topology.sub_topology_of(topic).number, partition)
+        for (topic, partition), position in positions.items():
+            if topic in numbers:
+                task_id = TaskId(numbers[topic], partition)
                 known = latest.get(task_id, position)
                 if position.commit_number >= known.commit_number:
                     latest[task_id] = position
+        self.placement_number = max((one.placement for one in latest.values()), default=0)
         return latest

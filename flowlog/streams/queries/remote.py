@@ -18,9 +18,9 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.topology import SubTopology, TaskId
 from flowlog.web.client import open_request
 
-from .local import LocalTables, ReadOptions, TaskHost, position_of_store
+from .local import LocalTables, Read, ReadOptions, TaskHost, position_of_store
 from .owners import Owners
-from .paging import Rows
+from .paging import Cursor, Rows
 from .query import Page, Query, read_page
 
 PAUSE_S: Final = 0.1
@@ -36,6 +36,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     app, topic_id: the intended recipient; a worker of another app or cluster may have taken over
         the address.
     stale_ok: whether a standby may serve the query.
+    partition_count: how many partitions the sender believes the table to have; 0 in earlier releases.
     """
 
     app: str
@@ -43,6 +44,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     partition: int
     query: Query = msgspec.field(name="question")
     stale_ok: bool = False
+    partition_count: int = 0
 
 
 class QueryHost(TaskHost, Protocol):
@@ -102,6 +104,9 @@ class RoutedTables(LocalTables):
         sub_topology, _ = self.node(request.query.table)
         if ids_differ(request.topic_id, self._topic_id(sub_topology)):
             raise NotHereError(f"this worker of {request.app} is connected to another cluster")
+        count = self._worker.partition_count(sub_topology)
+        if self._worker.topology.placement.number and request.partition_count != count:
+            raise NotHereError(f"{request.app} was repartitioned, which its client does not know")
         try:
             return self._read_own(request.query, request.partition, stale_ok=request.stale_ok)
         except NotHereError:
@@ -112,14 +117,30 @@ class RoutedTables(LocalTables):
                 raise
             return standby_page
 
+    def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
+        before = self._partitions(query.table)
+        try:
+            return super().find(query, options, after=after)
+        except TableMovingError:
+            if self._partitions(query.table) == before:
+                raise
+            return super().find(query, options, after=after)
+
+    def _reader(self, options: ReadOptions, table: str) -> Read:
+        return partial(self._read_anywhere, options, len(self._partitions(table)))
+
     def find_at_once(self, query: Query) -> Rows:
         return self._find(query, partial(self._read_own, stale_ok=False, may_ask=False))
 
-    def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
+    def _read_anywhere(
+        self, options: ReadOptions, partition_count: int, query: Query, partition: int
+    ) -> Page:
         """Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses."""
         deadline_s = time.monotonic() + options.wait_s
         owners, has_refreshed = self._worker.owners, False
         while True:
+            if len(self._partitions(query.table)) != partition_count:
+                raise TableMovingError(f"table {query.table!r} was repartitioned", hint="ask again")
             try:
                 return self._read_own(query, partition, stale_ok=options.stale_ok)
             except NotHereError:
@@ -127,7 +148,9 @@ class RoutedTables(LocalTables):
             standby_page = self._read_standby(query, partition) if options.stale_ok else None
             if standby_page is not None:
                 return standby_page
-            found = self._query_others(options, query, partition, deadline_s - time.monotonic())
+            found = self._query_others(
+                options, query, partition, partition_count, deadline_s - time.monotonic()
+            )
             if isinstance(found, Page):
                 return found
             if time.monotonic() + PAUSE_S < deadline_s:
@@ -177,7 +200,12 @@ class RoutedTables(LocalTables):
         return msgspec.structs.replace(page, partition=partition, position=position, lag=lag)
 
     def _query_others(
-        self, options: ReadOptions, query: Query, partition: int, left_s: float
+        self,
+        options: ReadOptions,
+        query: Query,
+        partition: int,
+        partition_count: int,
+        left_s: float,
     ) -> Page | str:
         """A page from the owner or from a remote standby, or the reason for failure."""
         sub_topology, _ = self.node(query.table)
@@ -192,6 +220,7 @@ class RoutedTables(LocalTables):
             partition,
             query,
             options.stale_ok,
+            partition_count,
         )
         if owner is None:
             found: Page | str = owners.problem or "its owner is not known"
@@ -225,7 +254,7 @@ class RoutedTables(LocalTables):
         )
 
     def _topic_id(self, sub_topology: SubTopology) -> str:
-        return self._worker.topic_id(sub_topology.sources[0].topic.name)
+        return self._worker.topic_id(sub_topology.sources[0].node.topic.name)
 
 
 _encode = msgspec.msgpack.Encoder().encode

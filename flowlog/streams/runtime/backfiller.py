@@ -55,7 +55,7 @@ class Backfiller:
             self.close()
             return
         wanted = {
-            (task.backfills.pending[0].topic, task.partition): task
+            task.backfills.part: task
             for task in free_tasks()
             if task.backfills.holds_input and not (task.calls.is_waiting or task.calls.owes_commit)
         }
@@ -117,7 +117,7 @@ class Backfiller:
     def _warn_of_deleted(self, task: Task, start_offset: int) -> None:
         one = task.backfills.pending[0]
         if one.offset < start_offset:
-            place, names = Partition(one.topic, task.partition), ", ".join(one.targets)
+            place, names = Partition(*task.backfills.part), ", ".join(one.targets)
             log.warning(_DELETED, task.app, one.offset, start_offset - 1, place, names)
 
     def _give(self, task: Task, part: TopicPart, messages: Sequence[Any], seen_end: int) -> None:

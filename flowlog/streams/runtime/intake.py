@@ -69,7 +69,7 @@ class Intake:
             if not progress.is_loading:
                 self._compaction.check(*part, progress.fetched_offset, messages)
             task.add(topic, messages, now_s)
-            if progress.is_loading:
+            if progress.is_loading and progress.loads_to_end:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
             self._maybe_pause(task, part, task.inputs[topic].ready_count / task.inputs[topic].scale)
         for part, end_offset in polled.ends.items():

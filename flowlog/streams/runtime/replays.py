@@ -100,7 +100,8 @@ class Replays:
 
     def _place(self, letter: Letter) -> tuple[str, int]:
         """The app's first task refuses the letters that belong to none."""
-        topics, place = self._links.topics, place_of(letter)
+        topics = self._links.topics
+        place = place_of(letter, topics.topology, topics.counts)
         sources = topics.topology.source_topics()
         if place is not None and place[0] in sources and 0 <= place[1] < topics.counts[place[0]]:
             return place

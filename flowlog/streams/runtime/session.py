@@ -12,6 +12,7 @@ from typing import Final, Self
 
 from flowlog.streams.control.app_topics import AppTopics
 from flowlog.streams.control.matches import MatchWatch
+from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Clock, GroupTerms, Transport
 from flowlog.streams.progress.polls import Polls
@@ -115,7 +116,8 @@ class Session:
     def is_over(self) -> bool:
         """Whether the worker has to stop, or to start again with other topics."""
         may_join = not self.has_joined and not (self._snapshots and self._snapshots.are_missing)
-        return self.links.stop.is_set() or self.links.matches.has_changed or may_join
+        has_changed = self.links.matches.has_changed or self.links.topics.has_new_writers
+        return self.links.stop.is_set() or has_changed or may_join
 
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
@@ -212,9 +214,10 @@ def _connect(
 ) -> Links:
     admin = transport.open_admin()
     quick_admin = transport.open_admin(is_quick=True)
-    guard = stack.enter_context(closing(VersionGuard(transport, admin, app.topology())))
+    topology = as_placed(admin, app.topology())
+    guard = stack.enter_context(closing(VersionGuard(transport, admin, topology)))
     guard.check()
-    matches = stack.enter_context(closing(MatchWatch(transport, admin, app.topology())))
+    matches = stack.enter_context(closing(MatchWatch(transport, admin, topology)))
     topics = AppTopics(
         admin, matches.start(), partitions=app.partitions, is_live=guard.role.is_live
     )

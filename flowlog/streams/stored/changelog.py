@@ -25,6 +25,8 @@ log: Final = logging.getLogger("flowlog.streams.restore")
 
 STALE_AFTER_MS: Final = DELETES_KEPT_MS // 2
 INPUTS_KEY: Final = b"\x00flowlog.inputs\x00"
+SPLIT_HEADER: Final = "flowlog.split"
+"""On a record with `INPUTS_KEY`: the deletes after it are of rows that move to other partitions."""
 
 Inputs = dict[str, tuple[str, int]]
 """By source topic, its id and the next offset; see `StorePosition`."""

@@ -30,12 +30,16 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
     """The records of a topic that new tables still lack; see `tasks.backfills`.
 
     targets: the names of these tables, or of the repartition topics before them.
+        An aggregate is the target of the records that a repartitioning has left behind.
+    partition: the one that has the records, among those of other tasks; -1 for the task's own.
+        For a routed topic, it is a partition of the input.
     """
 
     topic: str
     targets: tuple[str, ...]
     offset: int
     end_offset: int
+    partition: int = -1
 
 
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -54,6 +58,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     command_senders: its steps that have sent commands which a reset would make them send again.
     loading: the tables that have not been read to their end since the app's first start.
     backfills: those that are not complete.
+    routed: by routed topic, see `RoutedInput.input_offsets`.
+    placement: the number of the app's `Placement`.
     commit_number: increases with each of the task's commits, and jumps when the task starts.
     jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
     offset: the one that was committed with it; tools may change that and keep the metadata.
@@ -80,6 +86,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     command_senders: tuple[str, ...] = msgspec.field(default=(), name="cs")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     backfills: tuple[Backfill, ...] = msgspec.field(default=(), name="b")
+    routed: dict[str, dict[int, int]] = msgspec.field(default_factory=dict, name="ro")
+    placement: int = msgspec.field(default=0, name="pl")
     commit_number: int = msgspec.field(default=0, name="n")
     jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")
     offset: int = msgspec.field(default=-1, name="x")

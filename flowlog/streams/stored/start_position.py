@@ -35,6 +35,7 @@ def start_position(
         },
         progress={t: one.progress[t] for t, one in positions.items() if t in one.progress},
         done={topic: one.done[topic] for topic, one in positions.items() if topic in one.done},
+        routed={t: one.routed[t] for t, one in positions.items() if t in one.routed},
         loading=tuple(topic for topic, one in positions.items() if topic in one.loading),
         backfills=tuple(b for t, one in positions.items() for b in one.backfills if b.topic == t),
         sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},

@@ -39,6 +39,7 @@ from .nodes import (
     MergeNode,
     Node,
     OperatorNode,
+    RouterNode,
     SinkNode,
     SourceNode,
     StoreNode,
@@ -70,6 +71,7 @@ _ANY_TIME: Final = {
     "message.timestamp.after.max.ms": str(2**63 - 1),
 }
 """Config for topics whose timestamps are event times, which may lie in the future."""
+REPARTITION_CONFIG: Final = {"cleanup.policy": "delete", "retention.ms": "-1", **_ANY_TIME}
 _CHANGELOG: Final = {
     "cleanup.policy": "compact",
     "delete.retention.ms": str(DELETES_KEPT_MS),
@@ -385,7 +387,7 @@ def _sub_topology(
         number,
         sources,
         stages=tuple(
-            _stage(node, repartitions, has_marks=has_marks)
+            compile_stage(node, repartitions, has_marks=has_marks)
             for node in _with_side_stores(nodes)
             if node.buffers
         ),
@@ -443,7 +445,8 @@ def _joins_own_table(nodes: Sequence[Node]) -> bool:
     )
 
 
-def _stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
+def compile_stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
+    """A step that gathers rows, with the code that runs on its results."""
     assert isinstance(node, OperatorNode | MapNode), node
     fuser = Fuser(node.name, repartitions, has_marks=has_marks)
     segment = None
@@ -493,11 +496,7 @@ def _repartition_topics(
             yield InternalTopic(
                 source.topic.name,
                 "repartition",
-                {
-                    "cleanup.policy": "delete",
-                    "retention.ms": "-1",
-                    **_ANY_TIME,
-                },
+                REPARTITION_CONFIG,
                 tuple(like),
                 next(iter(given), None),
             )
@@ -531,4 +530,5 @@ def _external(
 
 def all_steps(topology: Topology) -> list[Node]:
     """All steps of a compiled app."""
-    return in_order([source.node for one in topology.sub_topologies for source in one.sources])
+    roots = [source.node for one in topology.sub_topologies for source in one.sources]
+    return in_order([root for root in roots if not isinstance(root, RouterNode)])

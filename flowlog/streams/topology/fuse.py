@@ -94,6 +94,8 @@ class Fuser(CodeWriter):
         """The variable with the stream time that decides whether a record is late."""
         self._joined_at = "stream_time"
         """Like `_late_at`, for joins, which use only the task's time."""
+        self._is_routed = False
+        """Whether a router has judged the times of the messages. A dead letter has no such verdict."""
         self._has_rows = False
         """Whether the records are a table's updates, which must never be left out."""
 
@@ -103,16 +105,19 @@ class Fuser(CodeWriter):
         *,
         is_repartition: bool = False,
         moves_time: bool = True,
+        route: str = "",
     ) -> Segment:
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
         `is_repartition`: among the messages are time marks, which have no key.
         `moves_time`: whether its timestamps move stream time.
+        `route`: the messages are those of this routed topic's `RoutedInput`, with its marks.
         """
+        is_beside_marks = self._has_marks and not (is_repartition or route)
         topic = source.topic
         self._step, self._input = source, UNREAD
         self._open("def run(messages, stream_time):")
-        if self._has_marks and not is_repartition:
+        if is_beside_marks:
             self._line("latest = -1")
         self._loop("for message in messages:")
         self._open("try:")
@@ -121,14 +126,15 @@ class Fuser(CodeWriter):
         )
         self._line("raw = message.value()")
         self._line("key = message.key()")
-        cursor = self._rewrite(cursor)
-        if is_repartition:
-            self._open("if key is None:")
+        self._is_routed = bool(route)
+        if is_repartition or route:
+            self._open("if key is None" + f" and message.topic() == {route!r}" * bool(route) + ":")
             self._line("stream_time = moved(message, stream_time)")
             self._line("continue")
             self._close()
+        cursor = self._rewrite(cursor)
         has_times = is_repartition and grace_behind_ms(source) is not None
-        clock = "latest" if self._has_marks and not is_repartition else "stream_time"
+        clock = "latest" if is_beside_marks else "stream_time"
         moved = clock if moves_time else None
         if isinstance(source, TableSourceNode):
             self._source_time(cursor, moved)
@@ -162,9 +168,15 @@ class Fuser(CodeWriter):
                 self._open("if headers:")
                 self._line("late_at, headers = time_in(headers, stream_time)")
                 self._close()
+            if route and (grace_ms := grace_behind_ms(source)) is not None:
+                self._late_at = "late_at"  # What was late in its partition of the input stays late.
+                self._line("late_at = getattr(message, 'router_ms', -1)")
+                self._line(
+                    f"if late_at <= max(time + {grace_ms}, stream_time): late_at = stream_time"
+                )
             self._children(source, cursor)
         self._end_of_record(self._fail)
-        if self._has_marks and not is_repartition:
+        if is_beside_marks:
             check = self._ahead_check(None)
             self._line(f"{check}.latest_ms = max({check}.latest_ms, latest)")
             self._line("stream_time = seen(latest)")
@@ -722,6 +734,10 @@ class Fuser(CodeWriter):
             self._check_unit(source, cursor)
         if clock is None:
             return cursor
+        if self._is_routed:
+            self._line("is_ahead = getattr(message, 'is_ahead', False)")
+            self._line(f"if leads: {clock} = max({clock}, getattr(message, 'router_ms', -1))")
+            return replace(cursor, is_ahead="is_ahead")
         return replace(cursor, is_ahead=self._move(clock, cursor, None, condition))
 
     def _check_rec_time(self, node: Node, before: Cursor, cursor: Cursor) -> Cursor:

@@ -10,6 +10,8 @@ from flowlog.errors import ConfigError
 
 WALL_TIMERS_SUFFIX: Final = "-wall-timers"
 CRON_SUFFIX: Final = "-cron"
+ROUTED_SUFFIX: Final = "-flowlog-routed-repartition"
+PLACEMENT_SUFFIX: Final = ".flowlog-placement"
 RESET_SUFFIX: Final = ".flowlog-reset"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
@@ -48,6 +50,16 @@ def checked_name(name: str, what: str) -> str:
 def repartition_topic(app: str, name: str) -> str:
     """The name of a repartition topic, as in Kafka Streams."""
     return f"{app}-{name}-repartition"
+
+
+def routed_topic(app: str, topic: str) -> str:
+    """The repartition topic through which a repartitioned app reads an input."""
+    return f"{app}-{topic}{ROUTED_SUFFIX}"
+
+
+def placement_topic(app: str) -> str:
+    """The log of an app's repartitionings. All versions share it, and a reset keeps it."""
+    return name_and_version(app)[0] + PLACEMENT_SUFFIX
 
 
 def changelog_topic(app: str, store: str) -> str:

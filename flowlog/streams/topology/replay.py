@@ -31,7 +31,11 @@ def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple
 
 def gets_source_value(sub_topology: SubTopology, topic: str, step: Node) -> bool:
     """Whether the step gets the values of a topic as they are, by whichever way they come."""
-    sources = [source.node for source in sub_topology.sources if source.topic.name == topic]
+    sources = [
+        source.node
+        for source in sub_topology.sources
+        if topic in (source.topic.name, source.node.topic.name)
+    ]
     return {same for node, same in routes(sub_topology, sources) if node is step} == {True}
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.command_records import AggregateTopics
+from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
 
 from .connectors import DeclaredConnector
@@ -25,6 +26,7 @@ from .nodes import (
     StoreNode,
     TableSourceNode,
 )
+from .placement import Placement
 from .resources import DeclaredResource, Fakes, with_fakes
 from .segment import Segment
 from .topics import Topic, TopicPattern
@@ -85,6 +87,7 @@ class Source:
     is_one_by_one: finish each message before the next, which may read state that it changed.
     is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
+    route: the repartition topic that it reads in place of its node's topic; see `routing`.
     """
 
     node: SourceNode | TableSourceNode
@@ -93,11 +96,12 @@ class Source:
     is_one_by_one: bool = False
     is_looked_up: bool = False
     moves_time: bool = True
+    route: Topic[Any, Any] | None = None
 
     @property
     def topic(self) -> Topic[Any, Any]:
-        """The topic."""
-        return self.node.topic
+        """The topic that the task reads."""
+        return self.route or self.node.topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +207,7 @@ class Topology:
     may_skip: the app or one of its steps has on_error="skip".
     pattern_partitions: in a test, the partition count that each pattern stands for.
     matches: the partitions that it reads through patterns; none until `with_matches`.
+    placement: the default until `with_placement`.
     """
 
     app: str
@@ -217,6 +222,7 @@ class Topology:
     may_skip: bool = False
     pattern_partitions: int | None = None
     matches: Matches = ()
+    placement: Placement = field(default_factory=Placement)
     time_rules: TimeRules = field(default_factory=TimeRules)
     resources: tuple[DeclaredResource, ...] = ()
     connectors: tuple[DeclaredConnector, ...] = ()
@@ -272,7 +278,7 @@ class Topology:
     def joined_table_topics(self) -> set[str]:
         """The topics of tables that meet a stream, whose records need each row as of their time."""
         return {
-            source.topic.name
+            source.node.topic.name
             for sub in self.sub_topologies
             for source in sub.sources
             if isinstance(source.node, TableSourceNode) and not source.moves_time
@@ -378,6 +384,8 @@ class Topology:
         if self.is_in_loop(repartition_topic):
             return False
         reader = self.sub_topology_of(repartition_topic)
+        if any(one.route and one.route.name == repartition_topic for one in reader.sources):
+            return True  # A key's records may be in several partitions of a grown input.
         return any(stage.node.needs_order for stage in reader.stages) or any(
             w.delay_ms is None and self.needs_order(w.topic.name) for w in reader.writes
         )
@@ -422,6 +430,11 @@ class Topology:
                 return sub_topology
         raise TopologyError(f"no step of {self.app} reads {topic}")
 
+    def partitioner_of(self, sub_topology: SubTopology) -> KeyPartitioner:
+        """How the app assigns keys to these tasks, where their producers do not."""
+        by_crc32 = sub_topology.sources[0].node.topic.name in self.placement.by_crc32
+        return partition_by_crc32 if by_crc32 else partition_of
+
     def changelog_of(self, node: StoreNode) -> str:
         """The topic that a table is restored from."""
         return changelog_topic(self.app, node.name)
@@ -431,7 +444,7 @@ def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> d
     """How many partitions each internal topic has to have.
 
     Args:
-        known: partition counts of the external topics.
+        known: partition counts of the external topics, and of the internal ones that exist.
 
     Raises:
         TopologyError: a source topic that is not in `known`, or topics that one task reads
@@ -446,10 +459,21 @@ def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> d
         for name in topic.like:
             if name not in counts:
                 raise TopologyError(f"topic {name} does not exist", code="TOPIC_NOT_FOUND")
-        counts[topic.name] = topic.partitions or max(counts[name] for name in topic.like)
+        kept = _kept_count(topology, topic.name, known) if topic.kind == "repartition" else 0
+        counts[topic.name] = topic.partitions or kept or max(counts[name] for name in topic.like)
     for sub_topology in topology.sub_topologies:
         _check_copartitioned(sub_topology, counts)
     return {topic.name: counts[topic.name] for topic in topology.internal_topics}
+
+
+def _kept_count(topology: Topology, topic: str, known: Mapping[str, int]) -> int:
+    """Where the app places all keys itself, its state stays as it is when an input grows; else 0."""
+    reader = topology.sub_topology_of(topic)
+    is_routed = any(one.route and one.route.name == topic for one in reader.sources)
+    if not is_routed and not all(one.is_repartition for one in reader.sources):
+        return 0
+    names = topic, *map(topology.changelog_of, reader.stores), *reader.topics
+    return next((known[name] for name in names if name in known), topology.placement.partitions)
 
 
 def _check_copartitioned(sub_topology: SubTopology, counts: Mapping[str, int]) -> None:

@@ -82,7 +82,10 @@ def test_a_deleted_changelog_is_refused() -> None:
 
 def test_a_source_that_has_grown_is_refused() -> None:
     [error] = found(counting("a"), {"a"}, {"lines": 4, "app-a-changelog": 2})
-    assert (error.code, error.try_command) == ("PARTITIONS_CHANGED", "flowlog app reset app")
+    assert (error.code, error.try_command) == (
+        "PARTITIONS_CHANGED",
+        "flowlog app repartition APP 4",
+    )
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,8 @@
 from contextlib import contextmanager
 
 from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.repartition import apply_repartition, survey_repartition
+from flowlog.streams.control.repartition_plan import plan_repartition
 from flowlog.streams.control.reset import FROM_START, apply_reset, plan_reset, survey_reset
 
 
@@ -11,6 +13,14 @@ def reset(app, *, has_code=True, begin=FROM_START, own_topics=None):
         topology = app.topology()
         facts = survey_reset(admin, topology.app, topology if has_code else None, begin)
         return apply_reset(admin, plan_reset(facts, own_topics))
+
+    return run
+
+
+def repartition(app, partitions):
+    def run(admin):
+        facts = survey_repartition(admin, app.topology())
+        apply_repartition(admin, plan_repartition(facts, partitions))
 
     return run
 

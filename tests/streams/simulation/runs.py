@@ -3,6 +3,7 @@
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
+from math import lcm
 
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.accepted_apps import Warnings, accepted_app
@@ -79,7 +80,29 @@ def rebuild(simulation, app):
     simulation.finish(command)
 
 
+def repartition(simulation, app):
+    """The workers stop in the middle of a backlog, and the state moves. The inputs may grow too."""
+    pick, admin, topology = simulation.random, simulation.admin, app.app.topology()
+    done_count = pick.randint(0, len(app.inputs))
+    simulation.stop_workers()
+    write(simulation, app.inputs[:done_count])
+    simulation.start_workers(2)
+    simulation.wait_for_group()
+    simulation.run_for(pick.choice((0.1, 0.3, 0.6, 3)))
+    simulation.stop_workers()
+    simulation.run_for(6)
+    counts = admin.partition_counts()
+    count = 2 * lcm(*(counts[name] for name in topology.source_topics()))
+    for topic in topology.stream_topics() if pick.random() < 0.5 else ():
+        admin.add_partitions(topic, count)
+    write(simulation, app.inputs[done_count:])
+    simulation.finish(simulation.command(commands.repartition(app.app, count)))
+    simulation.start_workers(pick.randint(1, 3))
+    simulation.disturb(2, fault_count=1)
+
+
 DRIVES = {
+    repartition: Promises(),
     backlog: Promises(),
     live: Promises(rows_after_by=False),
     live_with_faults: Promises(rows_after_by=False, order_after_by=False),

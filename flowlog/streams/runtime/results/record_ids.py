@@ -63,7 +63,7 @@ class RecordIds:
         elif type(message) is LetterMessage:
             cause = message.letter.identity
         else:
-            cause = message.topic(), message.offset()
+            cause = message.topic(), message.partition(), message.offset()
         number = self.latest_number = self._counts[cause] = self._counts.get(cause, -1) + 1
         return number
 

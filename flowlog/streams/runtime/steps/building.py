@@ -50,6 +50,7 @@ class OperatorStages:
             wall_clock=around.wall_clock,
             expects_records=expects_records,
             partition_of=pipeline.writer.partition_of,
+            is_repartitioned=bool(around.topology.placement.number),
             stores=pipeline.stores,
             delays_ms=self._delays_ms,
             operators=lambda node: self.of(node).operator,

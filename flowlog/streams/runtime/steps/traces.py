@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from flowlog.streams.runtime.calls.call_pool import AsyncFunction
 
 Run = Callable[[Sequence[Any]], None]
-Place = tuple[str, int]
-"""Topic and offset."""
+Place = tuple[str, int, int]
+"""Topic, partition and offset."""
 
 _END: Final = object()
 
@@ -59,7 +59,7 @@ class TaskTraces:
     @contextmanager
     def within(self, message: Any) -> Iterator[None]:
         """Make the span of a message the current one. The first time starts it."""
-        topic, offset = place = message.topic(), message.offset()
+        topic, _, offset = place = _place_of(message)
         if topic in self._with_marks and message.key() is None:
             yield
             return
@@ -187,7 +187,7 @@ class TaskTraces:
 
 
 def _place_of(message: Any) -> Place:
-    return message.topic(), message.offset()
+    return message.topic(), message.partition(), message.offset()
 
 
 @contextmanager

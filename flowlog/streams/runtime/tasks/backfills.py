@@ -19,6 +19,7 @@ from flowlog.streams.on_error import Dlq
 from flowlog.streams.operators import command_records
 from flowlog.streams.operators.decider import SNAPSHOTS, EventMessage
 from flowlog.streams.refusals import cannot_backfill
+from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.topology.backfill import (
@@ -29,6 +30,7 @@ from flowlog.streams.topology.backfill import (
     targets_of,
 )
 from flowlog.streams.topology.nodes import DeciderNode, Node
+from flowlog.streams.topology.placement import earlier_partitions
 from flowlog.streams.topology.topology import Source
 
 if TYPE_CHECKING:
@@ -40,17 +42,19 @@ if TYPE_CHECKING:
 class Backfills:
     """Used by the task thread; `incomplete` may be read by others."""
 
-    def __init__(self, task: Task, last: TaskPosition, time_arguments: TimeArguments) -> None:
+    def __init__(
+        self, task: Task, around: Surroundings, last: TaskPosition, time_arguments: TimeArguments
+    ) -> None:
         """Find the backfills that are due.
 
         Raises:
             StateError: a table cannot get each earlier record once.
         """
-        self._task = task
+        self._task, self._around = task, around
         self._time_arguments = time_arguments
         self._sources = {s.topic.name: s for s in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
-        self.pending = [*self._resumed(last), *self._new(last)]
+        self.pending = [*self._resumed(last), *self._new(last), *self._inherited(last)]
         """The first one is running."""
         self.incomplete: frozenset[str] = frozenset()
         """The tables that must not be queried, as of the last commit."""
@@ -58,6 +62,13 @@ class Backfills:
         """Whether the task reads earlier records, and so processes no new ones."""
         self._note_change()
         self.written()
+
+    @property
+    def part(self) -> tuple[str, int]:
+        """The partition that the running backfill reads."""
+        one = self.pending[0]
+        number = self._task.partition if one.partition < 0 else one.partition
+        return self._sources[one.topic].node.topic.name, number
 
     def written(self) -> None:
         """A commit is durable."""
@@ -82,6 +93,15 @@ class Backfills:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
+        one, task = self.pending[0], self._task
+        if one.partition >= 0:
+            place = self._around.topology.partitioner_of(task.sub_topology)
+            count = self._around.partition_counts[one.topic]
+            messages = [m for m in messages if place(m.key() or b"", count) == task.partition]
+        if self._is_inherited(one):
+            task.pipeline.run(one.topic, messages)
+            task.pipeline.process_stages()
+            return
         if self._run is None:
             self._run = self._bind(self.pending[0])
         pipeline = self._task.pipeline
@@ -91,18 +111,43 @@ class Backfills:
         pipeline.process_stages()
 
     def _note_change(self) -> None:
-        read = [one for one in self.pending if not self._sources[one.topic].is_repartition]
+        read = [
+            one
+            for one in self.pending
+            if one.partition >= 0 or not self._sources[one.topic].is_repartition
+        ]
         self.holds_input = bool(read)
         self._task.progress.marks.backfilled = {name for one in read for name in one.targets}
+        if any(map(self._is_inherited, read)):
+            self._task.progress.marks.backfilled = set(self._task.progress.marks.sent)
 
     # What is due
+
+    def _is_inherited(self, backfill: Backfill) -> bool:
+        """Whether an aggregate reads its own records in a partition that had its keys before."""
+        source = self._sources.get(backfill.topic)
+        owner = source and source.node.owner
+        return owner is not None and backfill.targets == (owner.name,)
+
+    def _inherited(self, last: TaskPosition) -> Iterator[Backfill]:
+        yield from filter(self._is_inherited, last.backfills)
+        for node in self._task.sub_topology.stores:
+            if isinstance(node, DeciderNode) and node.name not in last.stores:
+                for topic in node.model.topics.events, node.model.topics.outcomes:
+                    yield from self._in_earlier_partitions(topic, (node.name,))
+
+    def _in_earlier_partitions(self, topic: str, names: tuple[str, ...]) -> Iterator[Backfill]:
+        if self._around.topology.placement.number:
+            count = self._around.partition_counts[topic]
+            for number in earlier_partitions(self._task.partition, count):
+                yield Backfill(topic, names, 0, END_UNKNOWN, number)
 
     def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
         task = self._task
         present = {*task.stores, *task.progress.marks.sent}
         for one in last.backfills:
             names = tuple(name for name in one.targets if name in present)
-            if not names or one.topic not in task.topics:
+            if not names or one.topic not in task.topics or self._is_inherited(one):
                 continue
             if unknown := set(names) - self._targets(self._sources[one.topic]).keys():
                 raise StateError(
@@ -122,11 +167,15 @@ class Backfills:
             origin = origin_of(source)
             if not names or origin is None:
                 continue
-            if source.is_repartition:
+            if source.route is not None:
+                for number, end_offset in sorted(last.routed.get(topic, {}).items()):
+                    yield Backfill(topic, self._checked_empty(names), 0, end_offset, number)
+            elif source.is_repartition:
                 if offset:
                     raise cannot_backfill(names[0], f"other tables have read {topic} before")
                 yield Backfill(topic, names, 0, END_UNKNOWN)
             elif origin.events_topic and origin.name in known:
+                yield from self._in_earlier_partitions(topic, names)
                 # Its offset is behind the events that it has decided.
                 yield Backfill(topic, self._checked_empty(names), 0, END_UNKNOWN)
             elif offset:
@@ -187,6 +236,6 @@ class Backfills:
 
 def _follows(node: Node, names: set[str]) -> bool:
     """Whether it is one of these tables, or is computed from them."""
-    if node.name in names and is_backfilled(node):
+    if node.name in names and (is_backfilled(node) or node.replays):
         return True
     return any(_follows(parent, names) for parent in node.parents)

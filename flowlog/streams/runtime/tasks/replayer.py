@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -38,18 +38,37 @@ class _ObstacleError(Exception):
     """The letter cannot be replayed, and nothing has changed."""
 
 
-def place_of(letter: Letter) -> tuple[str, int] | None:
-    """A partition that the letter's task reads; None if the letter does not say."""
-    if given := letter.input:
-        return given.topic, given.partition
-    return letter.origin and letter.origin[:2]
+def place_of(
+    letter: Letter, topology: Topology, counts: Mapping[str, int]
+) -> tuple[str, int] | None:
+    """A partition that the letter's task reads; None if the letter does not say.
+
+    In a repartitioned app, that is the task that has the letter's key now.
+    """
+    given = letter.input
+    place = (given.topic, given.partition) if given else letter.origin and letter.origin[:2]
+    if place is None or not topology.placement.number:
+        return place
+    for part in topology.sub_topologies:
+        for source in (one for one in part.sources if one.is_repartition or one.node.owner):
+            if place[0] in (source.topic.name, source.node.topic.name):
+                key = letter.key or b""
+                if given and not letter.origin:  # A table's update or a timer's result.
+                    steps = (node for node, _ in routes(part, [one.node for one in part.sources]))
+                    size = next((one.window_bytes for one in steps if one.name == letter.step), 0)
+                    key = (given.key or key)[: -size or None]
+                topic = source.topic.name
+                return topic, topology.partitioner_of(part)(key, counts[topic])
+    return place
 
 
 class Replayer:
     """For one task. It compiles a step's segment at the first letter of that step."""
 
-    def __init__(self, topology: Topology, pipeline: Pipeline, time: TimeArguments) -> None:
-        self._topology = topology
+    def __init__(
+        self, topology: Topology, counts: Mapping[str, int], pipeline: Pipeline, time: TimeArguments
+    ) -> None:
+        self._topology, self._counts = topology, counts
         self._pipeline = pipeline
         self._sub_topology = pipeline.sub_topology
         self._time = time
@@ -107,7 +126,7 @@ class Replayer:
         return self._late_downstream(step, given.time_ms)
 
     def _find(self, letter: Letter) -> tuple[Source, Node]:
-        given, place = letter.input, place_of(letter)
+        given, place = letter.input, place_of(letter, self._topology, self._counts)
         if letter.obstacle:
             raise _ObstacleError(letter.obstacle)
         if place is None:
@@ -126,7 +145,7 @@ class Replayer:
         if usable := {node for node in found if node.takes_replays}:
             found = usable
         elif source.node in found and source.node.decodes_stream:
-            if source.is_repartition:
+            if source.is_repartition and not source.route:
                 raise _ObstacleError(f"it could not be read from the internal topic {place[0]}")
             return source, source.node
         if not found:
@@ -142,7 +161,7 @@ class Replayer:
     ) -> StepInput:
         """For a letter of an earlier release, which has only the source record."""
         assert message is not None, "it has a place"
-        app, topic, trace = self._topology.app, source.topic, letter.field("stacktrace")
+        app, topic, trace = self._topology.app, source.node.topic, letter.field("stacktrace")
         if name_and_version(app)[1] > 1:
             raise _ObstacleError("it does not say which version of the app wrote it")
         is_generator = step.record_function is not None and not step.passes_on
@@ -153,7 +172,7 @@ class Replayer:
             is_result = any(one.partitioner for one in step.sink_topics)
         if is_generator or is_result or letter.field("exception") in _NOT_RAISED_BY_STEPS:
             raise _ObstacleError("the step may have emitted results for this record")
-        if source.is_repartition and not letter.field("timestamp"):
+        if source.is_repartition and not source.route and not letter.field("timestamp"):
             raise _ObstacleError(f"its key has the first format of {topic.name}")
         time_ms = message.timestamp()[1]
         if step is not source.node:

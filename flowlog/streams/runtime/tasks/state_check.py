@@ -24,6 +24,7 @@ from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.positions import TaskPosition, decode_position, last_definition
 from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.names import placement_topic
 from flowlog.streams.topology.nodes import (
     StoreNode,
     UserStateNode,
@@ -98,6 +99,13 @@ class StateCheck:
                     raise ClientError(
                         f"a worker of an earlier release has committed {part.topic}",
                         code="OLD_WORKERS_RUN",
+                        retriable=True,
+                    )
+                if position.placement > self._topology.placement.number:
+                    raise ClientError(
+                        f"{self._topology.app} was repartitioned after this worker had read"
+                        f" {placement_topic(self._topology.app)}, or that topic is hidden or deleted",
+                        code="PARTITIONS_CHANGED",
                         retriable=True,
                     )
                 if ids_differ(position.topic_id, self._topic_ids.get(part.topic, "")):

@@ -14,6 +14,7 @@ from typing import Any, Final
 from flowlog.streams.dead_letters import Letter, State
 from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.merged_input import MergedInput
+from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.runtime.steps.pipeline import Pipeline
@@ -108,8 +109,10 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
-        self.backfills = Backfills(self, position, self._time_arguments)
-        self._replayer = Replayer(topology, self.pipeline, self._time_arguments)
+        self.backfills = Backfills(self, around, position, self._time_arguments)
+        self._replayer = Replayer(
+            topology, around.partition_counts, self.pipeline, self._time_arguments
+        )
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
         )
@@ -234,6 +237,12 @@ class Task:
             done={name: one.pack_done() for name, one in self._merged.items()},
             own_inputs=tuple(sorted(self._stream_topics & written)),
             command_senders=tuple(sorted(senders)),
+            routed={
+                name: dict(one.input_offsets)
+                for name, one in self._merged.items()
+                if isinstance(one, RoutedInput)
+            },
+            placement=self._topology.placement.number,
             loading=self.inputs.loading,
             backfills=tuple(self.backfills.pending),
             sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
@@ -294,6 +303,10 @@ class Task:
             is_new or name in position.loading or self._is_awaited()
         )
         plan = plan_input(self._topology, source)
+        if source.route is not None:
+            origin = source.node.topic.name, position.routed.get(name, {})
+            options: Any = {"is_table": plan.is_table, "offset": offset, "done": done}
+            return RoutedInput(name, upstream.orders[name], *origin, is_loading=loads, **options)
         return plan.open(upstream, lambda _: self.stream_time_ms, offset, done, loads=loads)
 
     def _is_awaited(self) -> bool:

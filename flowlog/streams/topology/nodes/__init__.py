@@ -34,7 +34,7 @@ from .joins import (
     TableJoinNode,
     connect_join,
 )
-from .sources import GlobalTableNode, SourceNode, TableSourceNode, source_topics
+from .sources import GlobalTableNode, RouterNode, SourceNode, TableSourceNode, source_topics
 from .stateful import StatefulNode, StateMapNode
 from .stateless import CONCURRENCY, FilterNode, KeyNode, MapNode, MergeNode, SinkNode
 from .step_context import StepContext
@@ -62,6 +62,7 @@ __all__ = [
     "MergeNode",
     "Node",
     "OperatorNode",
+    "RouterNode",
     "ScheduleNode",
     "SideStoreNode",
     "SinkNode",

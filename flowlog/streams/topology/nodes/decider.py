@@ -118,12 +118,25 @@ class DeciderNode(UserStateNode):
         def is_own_key(key: bytes) -> bool:
             return context.partition_of(self.model.topics.events, key) == context.partition
 
+        def has_moved(key: bytes) -> bool:
+            events = self.model.topics.events
+            return (
+                context.is_repartitioned and context.partition_of(events, key) > context.partition
+            )
+
         return Decider(
             self.model,
             context.stores[self.name],
             context.pulse.before_serde(self.user_serde(context.app)),
             context.operator_of(self.ids, StateMaps),
-            Outlet(send, is_own_key, context.wall_clock, context.on_failure),
+            Outlet(
+                send,
+                is_own_key,
+                context.wall_clock,
+                context.on_failure,
+                context.partition,
+                has_moved,
+            ),
             skips_failures=self.skips_failures,
             cache_entries=context.cache_entries,
         )

@@ -33,6 +33,11 @@ class SourceNode(Node):
 
 
 @dataclass(eq=False, kw_only=True)
+class RouterNode(SourceNode):
+    """Copies a topic's records to the tasks that have their keys; see `routing`."""
+
+
+@dataclass(eq=False, kw_only=True)
 class GlobalTableNode(Node):
     """Keeps the latest value of each key of a whole topic in every worker."""
 

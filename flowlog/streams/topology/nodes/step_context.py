@@ -42,6 +42,7 @@ class StepContext:
     goes_on: whether the step goes on after a record has failed.
     expects_records: whether records in flight may still need the current rows of the task's tables.
     partition_of: returns the partition of a key in a topic.
+    is_repartitioned: whether `flowlog app repartition` may have moved keys.
     new_ctx: makes an `fl.Ctx` that shows keys of this serde.
     resource: returns the object for a parameter `fl.Resource[T]`.
     stores: the task's, by name.
@@ -64,6 +65,7 @@ class StepContext:
     stores: Mapping[str, Store]
     delays_ms: Mapping[Node, int | None]
     operators: Callable[[OperatorNode], Operator]
+    is_repartitioned: bool = False
 
     def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:
         """The operator of another step or store of the task, which must be of this kind."""

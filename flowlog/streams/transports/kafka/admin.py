@@ -63,6 +63,9 @@ class KafkaAdmin(ClusterLogs, Admin):
     def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None:
         topics.create_topic(self._cluster, topic, validate_only=validate_only)
 
+    def add_partitions(self, name: str, total_count: int) -> None:
+        topics.add_partitions(self._cluster, name, total_count=total_count)
+
     def delete_topic(self, name: str) -> None:
         topics.delete_topic(self._cluster, name)
 

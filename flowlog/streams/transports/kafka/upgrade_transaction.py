@@ -1,4 +1,4 @@
-"""The one transaction in which a migration writes its records and the app's new commits."""
+"""The transactions in which an upgrade or a repartitioning writes its records and the app's new commits."""
 
 from __future__ import annotations
 
@@ -25,24 +25,30 @@ class Transaction:
         self._producer = producer
         self._group = group
 
-    def write(self, part: Partition, row: OutRow) -> None:
-        """Queue a record, blocking while the queue is full."""
-        key, value, timestamp_ms, headers, _ = row
-        place = {"partition": part.number, "timestamp": max(1, timestamp_ms)}  # 0 would be "now".
-        while True:
-            try:
-                self._producer.produce(part.topic, value, key, headers=list(headers or ()), **place)
-                return
-            except BufferError:
-                self._producer.poll(0.05)
+    def write(self, part: Partition, *rows: OutRow) -> None:
+        """Queue records, blocking while the queue is full."""
+        produce, topic, number = self._producer.produce, part.topic, part.number
+        for key, value, time_ms, headers, _ in rows:
+            time_ms, headers = (
+                max(1, time_ms),
+                list(headers) if headers else None,
+            )  # 0 would be "now".
+            while True:
+                try:
+                    produce(topic, value, key, number, timestamp=time_ms, headers=headers)
+                    break
+                except BufferError:
+                    self._producer.poll(0.05)
 
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
         """Commit the records, and the group's offsets with their metadata."""
         from confluent_kafka import TopicPartition
 
         entries = [TopicPartition(p.topic, p.number, *entry) for p, entry in offsets.items()]
-        self._producer.send_offsets_to_transaction(entries, self._group, _CALL_S)
+        if entries:
+            self._producer.send_offsets_to_transaction(entries, self._group, _CALL_S)
         self._producer.commit_transaction(_CALL_S)
+        self._producer.begin_transaction()
 
 
 @contextmanager
@@ -57,6 +63,7 @@ def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
     own = {
         "transactional.id": f"{app}-upgrade",
         "transaction.timeout.ms": _TIMEOUT_MS,
+        "queue.buffering.max.kbytes": 2 * _RECORD_BYTES_MAX >> 10,
         "delivery.report.only.error": True,
         "message.max.bytes": _RECORD_BYTES_MAX,  # The topic decides.
     }
@@ -73,12 +80,12 @@ def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
         problem = (error.__cause__ or error).args[0]
         if problem.name() in ("_FENCED", "_FATAL", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH"):
             raise ClientError(
-                f"the upgrade of {app} was interrupted: {problem.str()}",
+                f"the conversion of the state of {app} was interrupted: {problem.str()}",
                 code=INTERRUPTED,
                 hint="start one worker alone, and the others when it runs",
                 retriable=True,
             ) from None
-        raise client_error(problem, f"upgrade the state of {app}") from None
+        raise client_error(problem, f"convert the state of {app}") from None
     finally:
         with suppress(KafkaException, SystemError):  # It is committed, or the next attempt ends it.
             producer.abort_transaction(1.0)

@@ -22,6 +22,7 @@ from flowlog.streams.ports import (
 )
 
 from .cluster import MemoryCluster
+from .log import Log
 from .machine import Killed, Machine
 from .readers import MemoryReader
 
@@ -67,6 +68,11 @@ class MemoryAdmin(Admin):
         if not validate_only:
             with self._change() as cluster:
                 cluster.create_topic(topic.name, max(1, topic.partition_count), topic.settings)
+
+    def add_partitions(self, name: str, total_count: int) -> None:
+        with self._change() as cluster:
+            logs = cluster.topics[name]
+            logs += [Log(name, number) for number in range(len(logs), total_count)]
 
     def delete_topic(self, name: str) -> None:
         with self._change() as cluster:
@@ -143,7 +149,7 @@ class MemoryAdmin(Admin):
             cluster.fence(transactional_id)
 
     def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
-        return nullcontext(_HeldTransaction(self._change(group), group))
+        return nullcontext(_HeldTransaction(lambda: self._change(group), group))
 
     @contextmanager
     def _change(self, empty_group: str = "") -> Iterator[MemoryCluster]:
@@ -158,16 +164,19 @@ class MemoryAdmin(Admin):
 class _HeldTransaction:
     """An `AdminTransaction` that makes one change, at its commit."""
 
-    def __init__(self, change: AbstractContextManager[MemoryCluster], group: str) -> None:
+    def __init__(
+        self, change: Callable[[], AbstractContextManager[MemoryCluster]], group: str
+    ) -> None:
         self._change, self._group = change, group
         self._rows: list[tuple[Partition, OutRow]] = []
 
-    def write(self, part: Partition, row: OutRow) -> None:
-        self._rows.append((part, row))
+    def write(self, part: Partition, *rows: OutRow) -> None:
+        self._rows += [(part, row) for row in rows]
 
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
         entries = [Committed(part.topic, part.number, *one) for part, one in offsets.items()]
-        with self._change as cluster:
+        with self._change() as cluster:
             for part, row in self._rows:
                 cluster.write(part.topic, row, part.number)
             cluster.commit_offsets(self._group, entries)
+        self._rows = []

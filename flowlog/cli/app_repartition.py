@@ -1,0 +1,87 @@
+"""`flowlog app repartition`: move an app's state to more partitions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import click
+
+from flowlog.client.errors import ClientError
+from flowlog.errors import ConfigError
+from flowlog.streams.control.repartition import apply_repartition, survey_repartition
+from flowlog.streams.control.repartition_plan import RepartitionPlan, plan_repartition
+from flowlog.streams.progress.writers import WRITERS_MAX
+from flowlog.streams.transports.direct.transport import admin_of
+
+from . import options
+from .apps import is_code, load_app
+from .commands import confirm
+from .output import Column, emit
+from .progress import progress
+
+COLUMNS = (
+    Column("action"),
+    Column("topic"),
+    Column("from", "number"),
+    Column("to", "number"),
+    Column("records", "count"),
+)
+
+
+@click.command("repartition")
+@click.argument("app")
+@click.argument("partitions", type=click.IntRange(1, WRITERS_MAX))
+@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> None:
+    """Move APP's state to PARTITIONS partitions, a multiple of their present number.
+
+    APP is the code that its workers last ran, and they must have stopped. Producers may go on. Its
+    input topics are not changed; afterwards they may have any number of partitions.
+    """
+
+    if not is_code(app):
+        raise ConfigError(
+            "repartitioning needs the app's code to find the key of each row",
+            hint="give APP as module:attr or file.py",
+        )
+    chosen = options.current()
+    admin, topology = admin_of(chosen.cluster()), load_app(app).topology()
+    plan, name = plan_repartition(survey_repartition(admin, topology), partitions), topology.app
+    emit(chosen, COLUMNS, list(_plan_rows(plan)))
+    if plan.is_empty:
+        chosen.note(f"the state of {name} has {partitions} partitions already")
+        return
+    for number, (_, count) in plan.tasks.items():
+        if count != partitions:
+            topics = ", ".join(plan.topology.sub_topologies[number].topics)
+            chosen.note(f"the code fixes the partitions of {topics} at {count}")
+    for topic in plan.move.placement.direct:
+        chosen.note(
+            f"the first steps on {topic} have no state, and one task for each of its partitions"
+        )
+    if dry_run:
+        return
+    if not yes:
+        confirm(name, f"the partitions of {name} cannot be merged again")
+    done_count = 0
+
+    def add(count: int) -> None:
+        nonlocal done_count
+        done_count += count
+
+    try:
+        with progress("moving state", lambda: done_count, sum(plan.facts.record_counts.values())):
+            apply_repartition(admin, plan, add)
+    except ClientError as error:
+        error.hint = "run the same command again; until then workers may refuse to start"
+        raise
+    chosen.note(f"the state of {name} has {partitions} partitions; start its workers")
+
+
+def _plan_rows(plan: RepartitionPlan) -> Iterator[dict[str, Any]]:
+    for topic, count in plan.topics.items():
+        before, records = plan.move.counts.get(topic), plan.facts.record_counts.get(topic)
+        action = "create" if before is None else "grow" if records is None else "split"
+        yield {"action": action, "topic": topic, "from": before, "to": count, "records": records}

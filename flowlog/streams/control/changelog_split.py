@@ -1,0 +1,87 @@
+"""Moves the rows of a changelog's partition to the partitions that now have their keys.
+
+It holds one batch at a time. Records are copied in their order, deletes included, so each key ends with
+its last value. The old partition gets a delete for each, which also cleans the local stores and standbys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from typing import Any
+
+from flowlog.client.bounded import BoundedReader
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.streams.operators.decider import moved_snapshot
+from flowlog.streams.partitioner import KeyPartitioner
+from flowlog.streams.ports import Admin, AdminTransaction, OutRow
+from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topology import Topology
+
+
+def read_batches(admin: Admin, part: Partition, offsets: OffsetRange) -> Iterator[Sequence[Any]]:
+    """The messages of a partition, one poll at a time. A batch may be empty."""
+    with closing(BoundedReader(admin, {part: offsets})) as reader:
+        while reader.left:
+            yield reader.poll().batches.get((part.topic, part.number), ())
+
+
+def fitting_partitioners(
+    node: StoreNode,
+    messages: Sequence[Any],
+    candidates: Sequence[KeyPartitioner],
+    partition_count: int,
+) -> list[KeyPartitioner]:
+    """The candidates that would have put all these rows of a changelog into their partition."""
+    rows = {message.key() for message in messages if message.value() is not None}
+    keys = {node.key_of_row(row, is_changelog=True) for row in rows - {INPUTS_KEY, None}}
+    own = {message.partition() for message in messages[:1]}
+    return [one for one in candidates if own.issuperset(one(key, partition_count) for key in keys)]
+
+
+def split_partition(
+    admin: Admin,
+    transaction: AdminTransaction,
+    topology: Topology,
+    node: StoreNode,
+    *,
+    part: Partition,
+    children: range,
+    on_batch: Callable[[int], None],
+) -> None:
+    """Write the moves into the transaction.
+
+    `children`: the partitions that share its keys from now on; they stop at the new count.
+    """
+    offsets = admin.offset_ranges([part])[part]
+    sub_topology = next(sub for sub, one in topology.stores() if one is node)
+    place, count = topology.partitioner_of(sub_topology), children.stop
+    transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, [(SPLIT_HEADER, b"")], None))
+    for messages in read_batches(admin, part, offsets):
+        latest = {message.key(): message for message in messages}
+        latest.pop(INPUTS_KEY, None)
+        latest.pop(None, None)
+        moves: dict[int, list[OutRow]] = {number: [] for number in children[1:]}
+        for row, message in latest.items():
+            rows = moves.get(place(node.key_of_row(row, is_changelog=True), count))
+            if rows is not None:  # Otherwise the row stays, or an earlier split has moved it.
+                rows.append((row, message.value(), message.timestamp()[1], None, None))
+        for number, rows in moves.items():
+            if node.replays:
+                ids = Partition(topology.changelog_of(node.side_stores[0]), number)
+                rows = list(_moved_snapshots(transaction, rows, part.number, ids))
+            transaction.write(Partition(part.topic, number), *rows)
+            transaction.write(part, *[(row[0], None, row[2], None, None) for row in rows])
+        on_batch(len(messages))
+
+
+def _moved_snapshots(
+    transaction: AdminTransaction, rows: Sequence[OutRow], old_partition: int, ids: Partition
+) -> Iterator[OutRow]:
+    for key, value, time_ms, _, _ in rows:
+        if key is not None and value is not None:
+            value, note = moved_snapshot(key, value, time_ms, old_partition)
+            if note is not None:
+                transaction.write(ids, (*note, time_ms, None, None))
+        yield key, value, time_ms, None, None

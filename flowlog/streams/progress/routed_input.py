@@ -1,0 +1,115 @@
+"""The records of a routed topic, which carries an input's records to the tasks that have their keys.
+
+The steps see each record as it was in the input, so `ctx.id`, dead letters and failures name its place
+there. In the routed topic its timestamp is its event time, a missing key is empty, and its value is:
+
+    partition, int32 | offset, int64 | timestamp ms, int64 | the router's time in ms, int64 |
+    has a key, has a value, is too far ahead: a byte each | value …
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from .marks import EVERYTHING
+from .merged_input import MergedInput
+from .order import TopicOrder
+
+_HEAD: Final = struct.Struct(">iqqq???")
+_CREATE_TIME: Final = 1
+_TIE_MS: Final = 2**-11
+"""A partition's number times this is less than a millisecond; see `WRITERS_MAX`."""
+
+
+def routed_value(message: Any, router_ms: int, is_ahead: bool) -> bytes:
+    """The value under which an input's message goes to the routed topic."""
+    value: bytes | None = message.value()
+    place = message.partition(), message.offset(), message.timestamp()[1]
+    head = _HEAD.pack(*place, router_ms, message.key() is not None, value is not None, is_ahead)
+    return head + (value or b"")
+
+
+class RoutedMessage:
+    """An input's message, from its copy in the routed topic."""
+
+    __slots__ = ("_copy", "_head", "_topic", "is_ahead", "router_ms")
+
+    def __init__(self, topic: str, copy: Any) -> None:
+        self._topic, self._copy = topic, copy
+        self._head: tuple[int, ...] = _HEAD.unpack_from(copy.value())
+        self.router_ms, self.is_ahead = self._head[3], self._head[6]
+
+    def topic(self) -> str:
+        return self._topic
+
+    def partition(self) -> int:
+        return self._head[0]
+
+    def offset(self) -> int:
+        return self._head[1]
+
+    def timestamp(self) -> tuple[int, int]:
+        return _CREATE_TIME, self._head[2]
+
+    def key(self) -> Any:
+        return self._copy.key() if self._head[4] else None
+
+    def value(self) -> Any:
+        return self._copy.value()[_HEAD.size :] if self._head[5] else None
+
+    def headers(self) -> Any:
+        return self._copy.headers()
+
+
+class RoutedInput(MergedInput):
+    """One partition of a routed topic.
+
+    Of records with the same time, those of the input's lower partition go first. When a topic grows to
+    a multiple of its partitions, a key can only move to a higher one.
+    """
+
+    __slots__ = ("_input", "input_offsets")
+
+    adjusts_times = True
+
+    def __init__(
+        self,
+        name: str,
+        order: TopicOrder,
+        input_topic: str,
+        input_offsets: Mapping[int, int],
+        *,
+        is_loading: bool,
+        **options: Any,
+    ) -> None:
+        """The options are those of `MergedInput`."""
+        super().__init__(name, order, **options)
+        self._input = input_topic
+        self.input_offsets = dict(input_offsets)
+        """By partition of the input, the offset after the last record that the task has taken."""
+        self.progress.is_loading, self.progress.loads_to_end = is_loading, False
+
+    @property
+    def until_ms(self) -> int:
+        """A lower partition may still send records with the time of its last mark."""
+        until_ms = super().until_ms
+        return until_ms if until_ms == EVERYTHING else until_ms - 1
+
+    def load(self, limit: int) -> Sequence[Any]:
+        """A table is loaded once all routers have reached their ends, and their rows are taken."""
+        messages = self.take(count) if (count := min(limit, self.ready_count)) else ()
+        self.progress.is_loading = bool(self) or self.order.received.until_ms != EVERYTHING
+        return messages
+
+    def _sort_time(self, message: Any, time_ms: int) -> float:
+        return time_ms + int.from_bytes(message.value()[:4]) * _TIE_MS
+
+    def _take_to(self, end: int) -> Sequence[Any]:
+        messages = list(super()._take_to(end))
+        for at, copy in enumerate(messages):
+            if copy.key() is not None:
+                message = messages[at] = RoutedMessage(self._input, copy)
+                self.input_offsets[message.partition()] = message.offset() + 1
+        return messages
