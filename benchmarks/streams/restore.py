@@ -9,33 +9,37 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from uuid import uuid4
 
 from benchmarks.streams.drain import Drained, WrongAnswersError, wait_committed
-from benchmarks.streams.events import Event, distinct_events, last_values
+from benchmarks.streams.events import PARTITION_COUNT, Event, distinct_events, last_values
 from benchmarks.streams.frameworks import RESTORE, Framework
 from benchmarks.streams.program import Program
 from benchmarks.streams.topics import create_topics, publish, read_all, wait_coordinator
+from flowlog.streams.partitioner import partition_of
 
 _PROBE_COUNT = 8  # keys that are counted again, spread over the partitions
 
 
-def restore(framework: Framework, bootstrap: str, keys: int, *, deadline_s: float) -> Drained:
+def restore(
+    framework: Framework, bootstrap: str, keys: int, *, deadline_s: float, name: str = ""
+) -> Drained:
     """Fill stores of `keys` keys, restore them from their changelogs; count and time are theirs.
 
     Raises:
         ProgramFailedError: the program ended by itself, or was not done by the deadline.
         WrongAnswersError: a key did not go on from where it was.
     """
-    name = f"restore-{uuid4().hex[:8]}"
+    name = name or f"restore-{uuid4().hex[:8]}"
     source, target = f"{name}-events", f"{name}-answers"
     create_topics(bootstrap, source, target)
-    total = publish(bootstrap, source, distinct_events(keys))
+    total = publish(bootstrap, source, _events(keys))
     wait_coordinator(bootstrap, name, source)
     arguments = [*framework.command(), RESTORE, bootstrap, source, target, name]
     with _new_worker(arguments) as program:
         wait_committed(program, bootstrap, name, source, total, deadline_s)
-    probes = list(distinct_events(_PROBE_COUNT))
+    probes = list(_events(_PROBE_COUNT))
     total += publish(bootstrap, source, probes)
     with _new_worker(arguments) as program:
         wait_committed(program, bootstrap, name, source, total, deadline_s)
@@ -44,6 +48,12 @@ def restore(framework: Framework, bootstrap: str, keys: int, *, deadline_s: floa
         raise program.failure("it never said that it had restored")
     _check(framework, bootstrap, target, probes)
     return Drained(keys, restored[0], program.cpu_s, program.peak_mb)
+
+
+def _events(count: int) -> Iterator[Event]:
+    """Each in the partition that Kafka's default partitioner gives it."""
+    for event in distinct_events(count):
+        yield replace(event, partition=partition_of(event.user.encode(), PARTITION_COUNT))
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .apps import is_code, load_app
-from .commands import confirm
+from .commands import Command, confirm
 from .output import Column, emit
 from .progress import progress
 
@@ -29,7 +29,7 @@ COLUMNS = (
 )
 
 
-@click.command("repartition")
+@click.command("repartition", cls=Command)
 @click.argument("app")
 @click.argument("partitions", type=click.IntRange(1, WRITERS_MAX))
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")

@@ -47,6 +47,9 @@ def take_suffixed(
     to `out` the highest timestamp so far, at least `time_ms`; the offset; `tag`; and the message.
     """
 
+def murmur2(key: bytes, /) -> int:
+    """The unsigned hash of Kafka's default partitioner."""
+
 def check_records(header: Buffer, body: Buffer, /) -> tuple[int, int, int]:
     """Check a producer's records, whose offset deltas count from 0.
 

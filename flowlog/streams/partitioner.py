@@ -10,6 +10,8 @@ from collections.abc import Callable
 from typing import Final
 from zlib import crc32
 
+from flowlog.records.native import codec
+
 KeyPartitioner = Callable[[bytes, int], int]
 """From a key and a partition count to the key's partition."""
 
@@ -34,9 +36,12 @@ def murmur2(data: bytes) -> int:
     return value ^ value >> 15
 
 
+_hash: Final[Callable[[bytes], int]] = getattr(codec, "murmur2", murmur2)
+
+
 def partition_of(key: bytes, partition_count: int) -> int:
     """The partition of a key."""
-    return (murmur2(key) & 0x7FFFFFFF) % partition_count
+    return (_hash(bytes(key)) & 0x7FFFFFFF) % partition_count
 
 
 def partition_by_crc32(key: bytes, partition_count: int) -> int:

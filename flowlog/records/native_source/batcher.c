@@ -38,6 +38,14 @@ static uint32_t murmur2(const uint8_t *data, size_t size) {
     return hash ^ hash >> 15;
 }
 
+PyObject *hash_key(PyObject *module, PyObject *key) {
+    (void)module;
+    char *data;
+    Py_ssize_t size;
+    if (PyBytes_AsStringAndSize(key, &data, &size) < 0) return NULL;
+    return PyLong_FromUnsignedLong(murmur2((const uint8_t *)data, (size_t)size));
+}
+
 static inline uint64_t zigzag(int64_t number) {
     return (uint64_t)number << 1 ^ (number < 0 ? UINT64_MAX : 0);
 }

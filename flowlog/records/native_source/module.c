@@ -64,6 +64,7 @@ static PyObject *check_records(PyObject *Py_UNUSED(module), PyObject *args) {
 static PyMethodDef functions[] = {
     {"read_messages", read_messages, METH_VARARGS, NULL},
     {"take_suffixed", take_suffixed, METH_VARARGS, NULL},
+    {"murmur2", hash_key, METH_O, NULL},
     {"check_records", check_records, METH_VARARGS, NULL},
     {0},
 };

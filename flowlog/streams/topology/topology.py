@@ -489,6 +489,8 @@ def _check_copartitioned(sub_topology: SubTopology, counts: Mapping[str, int]) -
 
 
 def _copartition_hint(sub_topology: SubTopology, topics: Sequence[str]) -> str:
+    if any(node.replays for node in sub_topology.stores):
+        return "give all topics of the aggregate the larger number, with flowlog app repartition"
     tables = {node.topic.name for node in sub_topology.stores if isinstance(node, TableSourceNode)}
     for topic in topics:
         if topic not in tables:

@@ -2,12 +2,13 @@
 
 import json
 from collections import defaultdict
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
 import pytest
 
 import flowlog as fl
+from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.partitioner import partition_by_crc32, partition_of
@@ -248,6 +249,46 @@ def test_the_advice_works_after_a_growth_that_is_no_multiple(make):
 
 
 @pytest.mark.thorough
+def test_events_that_were_found_in_the_wrong_partition_are_recovered_as_advised():
+    with started(ledger()) as story:
+        story.stop()
+        story.run(commands.reset(story.app))
+        story.grow(4)
+        with pytest.raises(FlowlogError) as caught:
+            story.settle()
+        assert caught.value.code == "EVENTS_BROKEN"
+        story.close()
+        story.repartition(4)
+        story.run(commands.reset(story.app))
+        story.check(4)
+
+
+@pytest.mark.thorough
+def test_records_in_flight_are_not_overtaken_by_later_ones_with_earlier_times():
+    with started(lists(by=key_of)) as story:
+        now_ms = story.cluster.clock.now_ms()
+        story.send(2, time_ms=now_ms)
+        while sum(x.key() is not None for x in story.cluster.read("a-seen-repartition")) < 24:
+            story.simulation.run_for(0.01)
+        story.close()
+        story.send(2, time_ms=now_ms - 100)
+        story.repartition(4)
+        assert any(log.end_offset for log in story.cluster.topics["a-seen-repartition"][2:])
+        story.check(4)
+
+
+def test_a_worker_that_does_not_know_the_placement_commits_nothing():
+    with started(lists(by=key_of)) as story:
+        story.repartition(4)
+        story.cluster.delete_topic("a.flowlog-placement")
+        before = story.simulation.admin.commits("a")
+        with suppress(ClientError):  # A real worker starts again.
+            story.simulation.start_workers(1)
+            story.simulation.run_for(3)
+        assert story.simulation.admin.commits("a") == before
+
+
+@pytest.mark.thorough
 def test_letters_from_before_and_after_are_replayed_where_their_keys_are():
     failing = set(range(24))
     with started(lists(failing=failing)) as story:
@@ -305,7 +346,9 @@ def test_a_killed_repartitioning_keeps_workers_out_until_it_is_finished(make, re
             if remedy == "reset":
                 story.stop()
                 story.run(commands.reset(story.app))
-                story.settle()
+                counts = story.cluster.partition_counts()
+                if len({counts[topic] for topic in story.topics}) == 1:  # Else a worker refuses.
+                    story.settle()
             story.repartition(4)
             story.check(4)
             return has_died
