@@ -6,7 +6,7 @@ Source: `Utils.murmur2` in apache/kafka, clients.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 from zlib import crc32
 
@@ -47,6 +47,13 @@ def partition_of(key: bytes, partition_count: int) -> int:
 def partition_by_crc32(key: bytes, partition_count: int) -> int:
     """The partition that librdkafka gives a key by default."""
     return crc32(key) % partition_count
+
+
+def partitions_by(place: KeyPartitioner, keys: Iterable[bytes], partition_count: int) -> list[int]:
+    """The partitions of many keys."""
+    if place is partition_of:
+        return [(value & 0x7FFFFFFF) % partition_count for value in map(_hash, keys)]
+    return [place(key, partition_count) for key in keys]
 
 
 PARTITIONERS: Final = (partition_of, partition_by_crc32)

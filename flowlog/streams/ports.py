@@ -347,8 +347,13 @@ class Admin(LogAccess, Protocol):
     def end_transaction_of(self, transactional_id: str) -> None:
         """See `Output.end_transaction_of`."""
 
-    def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
-        """It aborts the group's earlier one, whose user gets the code `INTERRUPTED`."""
+    def transaction(
+        self, group: str, *, is_bulk: bool = False
+    ) -> AbstractContextManager[AdminTransaction]:
+        """It aborts the group's earlier one, whose user gets the code `INTERRUPTED`.
+
+        `is_bulk`: write whole batches if the transport can.
+        """
 
 
 class Transport(Protocol):

@@ -6,14 +6,14 @@ its last value. The old partition gets a delete for each, which also cleans the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing
 from typing import Any
 
 from flowlog.client.bounded import BoundedReader
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.operators.decider import moved_snapshot
-from flowlog.streams.partitioner import KeyPartitioner
+from flowlog.streams.partitioner import KeyPartitioner, partitions_by
 from flowlog.streams.ports import Admin, AdminTransaction, OutRow
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
 from flowlog.streams.topology.nodes import StoreNode
@@ -35,9 +35,9 @@ def fitting_partitioners(
 ) -> list[KeyPartitioner]:
     """The candidates that would have put all these rows of a changelog into their partition."""
     rows = {message.key() for message in messages if message.value() is not None}
-    keys = {node.key_of_row(row, is_changelog=True) for row in rows - {INPUTS_KEY, None}}
+    keys = _keys_of(node, rows - {INPUTS_KEY, None})
     own = {message.partition() for message in messages[:1]}
-    return [one for one in candidates if own.issuperset(one(key, partition_count) for key in keys)]
+    return [one for one in candidates if own.issuperset(partitions_by(one, keys, partition_count))]
 
 
 def split_partition(
@@ -63,8 +63,8 @@ def split_partition(
         latest.pop(INPUTS_KEY, None)
         latest.pop(None, None)
         moves: dict[int, list[OutRow]] = {number: [] for number in children[1:]}
-        for row, message in latest.items():
-            rows = moves.get(place(node.key_of_row(row, is_changelog=True), count))
+        homes = partitions_by(place, _keys_of(node, latest), count)
+        for (row, message), rows in zip(latest.items(), map(moves.get, homes), strict=True):
             if rows is not None:  # Otherwise the row stays, or an earlier split has moved it.
                 rows.append((row, message.value(), message.timestamp()[1], None, None))
         for number, rows in moves.items():
@@ -74,6 +74,10 @@ def split_partition(
             transaction.write(Partition(part.topic, number), *rows)
             transaction.write(part, *[(row[0], None, row[2], None, None) for row in rows])
         on_batch(len(messages))
+
+
+def _keys_of(node: StoreNode, rows: Collection[bytes]) -> Collection[bytes]:
+    return rows if node.has_plain_keys else [node.key_of_row(x, is_changelog=True) for x in rows]
 
 
 def _moved_snapshots(

@@ -93,7 +93,8 @@ def apply_repartition(
         on_records(count)
 
     try:
-        with admin.transaction(app) as transaction:  # It ends that of an earlier attempt.
+        # Its start aborts the transaction of an earlier attempt.
+        with admin.transaction(app, is_bulk=True) as transaction:
             log = PlacementLog(admin, app).read()
             if log.placement != plan.move.placement:
                 _fence_workers(admin, plan, lock)

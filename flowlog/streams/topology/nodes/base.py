@@ -399,6 +399,12 @@ class StoreNode(OperatorNode):
             key = row_key[:-SUFFIX_BYTES] if is_changelog else row_key[START_BYTES:]
         return key[: -self.window_bytes or None]
 
+    @property
+    def has_plain_keys(self) -> bool:
+        """Whether `key_of_row` returns each key as it is, so that a loop over many may skip it."""
+        is_own = type(self)._given_key is StoreNode._given_key
+        return is_own and self.window is None and not self.window_bytes
+
     def _given_key(self, row_key: bytes) -> bytes:
         """The key that the step got, from a row's key. Override it if the two differ."""
         return row_key

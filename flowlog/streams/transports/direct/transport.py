@@ -5,13 +5,14 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.topics import with_new_topic
 from flowlog.streams.ports import (
     Admin,
+    AdminTransaction,
     CommitRefusedError,
     GroupInput,
     GroupTerms,
@@ -23,6 +24,7 @@ from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from flowlog.streams.transports.kafka.group_protocol import prepare_group
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
+from .admin_transaction import batch_transaction
 from .group_input import DirectInput
 from .sender import open_sender
 
@@ -51,6 +53,13 @@ class DirectTransport(KafkaTransport):
 
 class DirectAdmin(KafkaAdmin):
     """It writes with the client that it reads with."""
+
+    def transaction(
+        self, group: str, *, is_bulk: bool = False
+    ) -> AbstractContextManager[AdminTransaction]:
+        if is_bulk and self.is_direct:
+            return batch_transaction(self.settings, group)
+        return super().transaction(group)
 
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         if not self.is_direct:

@@ -117,5 +117,7 @@ class KafkaAdmin(ClusterLogs, Admin):
     def end_transaction_of(self, transactional_id: str) -> None:
         end_transaction_of(self.settings, transactional_id)
 
-    def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
+    def transaction(
+        self, group: str, *, is_bulk: bool = False
+    ) -> AbstractContextManager[AdminTransaction]:
         return transaction(self._cluster, group)

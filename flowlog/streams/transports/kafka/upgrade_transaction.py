@@ -12,10 +12,24 @@ from flowlog.client.offsets import Partition
 from flowlog.client.settings import new_client
 from flowlog.streams.ports import INTERRUPTED, OutRow
 
-_CALL_S: Final = 30.0
-_TIMEOUT_MS: Final = 900_000
+CALL_S: Final = 30.0
+TIMEOUT_MS: Final = 900_000
 """The most that brokers allow by default. If the worker dies, the next one aborts it sooner."""
-_RECORD_BYTES_MAX: Final = 100 << 20
+RECORD_BYTES_MAX: Final = 100 << 20
+FENCED: Final = "_FENCED", "_FATAL", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH"
+
+
+def transactional_id(app: str) -> str:
+    return f"{app}-upgrade"
+
+
+def interrupted(app: str, reason: str) -> ClientError:
+    return ClientError(
+        f"the conversion of the state of {app} was interrupted: {reason}",
+        code=INTERRUPTED,
+        hint="start one worker alone, and the others when it runs",
+        retriable=True,
+    )
 
 
 class Transaction:
@@ -46,8 +60,8 @@ class Transaction:
 
         entries = [TopicPartition(p.topic, p.number, *entry) for p, entry in offsets.items()]
         if entries:
-            self._producer.send_offsets_to_transaction(entries, self._group, _CALL_S)
-        self._producer.commit_transaction(_CALL_S)
+            self._producer.send_offsets_to_transaction(entries, self._group, CALL_S)
+        self._producer.commit_transaction(CALL_S)
         self._producer.begin_transaction()
 
 
@@ -61,11 +75,11 @@ def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
     from confluent_kafka import Consumer, KafkaException, Producer
 
     own = {
-        "transactional.id": f"{app}-upgrade",
-        "transaction.timeout.ms": _TIMEOUT_MS,
-        "queue.buffering.max.kbytes": 2 * _RECORD_BYTES_MAX >> 10,
+        "transactional.id": transactional_id(app),
+        "transaction.timeout.ms": TIMEOUT_MS,
+        "queue.buffering.max.kbytes": 2 * RECORD_BYTES_MAX >> 10,
         "delivery.report.only.error": True,
-        "message.max.bytes": _RECORD_BYTES_MAX,  # The topic decides.
+        "message.max.bytes": RECORD_BYTES_MAX,  # The topic decides.
     }
     check_bootstrap(cluster.settings)
     producer = new_client(Producer, cluster.settings.librdkafka(own))
@@ -73,18 +87,13 @@ def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
         with closing(
             new_client(Consumer, cluster.settings.librdkafka({"group.id": app}))
         ) as consumer:
-            producer.init_transactions(_CALL_S)
+            producer.init_transactions(CALL_S)
             producer.begin_transaction()
             yield Transaction(producer, consumer.consumer_group_metadata())
     except (KafkaException, SystemError) as error:  # A SystemError wraps a fatal error.
         problem = (error.__cause__ or error).args[0]
-        if problem.name() in ("_FENCED", "_FATAL", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH"):
-            raise ClientError(
-                f"the conversion of the state of {app} was interrupted: {problem.str()}",
-                code=INTERRUPTED,
-                hint="start one worker alone, and the others when it runs",
-                retriable=True,
-            ) from None
+        if problem.name() in FENCED:
+            raise interrupted(app, problem.str()) from None
         raise client_error(problem, f"convert the state of {app}") from None
     finally:
         with suppress(KafkaException, SystemError):  # It is committed, or the next attempt ends it.

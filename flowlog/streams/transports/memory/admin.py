@@ -148,7 +148,9 @@ class MemoryAdmin(Admin):
         with self._change() as cluster:
             cluster.fence(transactional_id)
 
-    def transaction(self, group: str) -> AbstractContextManager[AdminTransaction]:
+    def transaction(
+        self, group: str, *, is_bulk: bool = False
+    ) -> AbstractContextManager[AdminTransaction]:
         return nullcontext(_HeldTransaction(lambda: self._change(group), group))
 
     @contextmanager
