@@ -73,8 +73,7 @@ class Rebuild:
         *,
         accepts_failures: bool = False,
     ) -> None:
-        """`report` receives progress messages."""
-        topology = as_placed(admin, topology)
+        """Does not connect yet; `report` receives progress messages."""
         self._admin, self._clock = admin, admin.clock
         self._accepts_failures = accepts_failures
         self._failures = BuildFailures(admin, topology)
@@ -105,6 +104,7 @@ class Rebuild:
         followed, state = self._topics_read_by(live), state_folders(self._state_dir, live)
         inventory = replace(self._inventory(live), definitions=read_definitions(self._admin, live))
         facts = RebuildFacts(versions, inventory, followed, self._open_letters(live), state)
+        self._topology = as_placed(self._admin, self._topology)
         return plan_rebuild(self._topology, facts)
 
     @contextmanager

@@ -86,6 +86,13 @@ def apply_repartition(
     own = [one.name for one in plan.topology.internal_topics]
     lock = ResetLock(admin, app, topics=own, rewritten=(), move=plan.move)
     lock.wait_until_free()
+    is_same = PlacementLog(admin, app).read().placement == plan.facts.topology.placement
+    if not is_same or read_attempts(admin, app) != plan.facts.attempts:
+        raise StateError(
+            f"another command has changed {app} since the plan was made",
+            code="CANNOT_REPARTITION",
+            hint="run this command again",
+        )
     lock.take()
 
     def on_batch(count: int) -> None:
