@@ -78,7 +78,7 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
         move = StateMove(_placement(facts, partitions), {t: counts[t] for t in own if t in counts})
     topology = with_placement(facts.topology, move.placement)
     given = {one.name: one.partitions for one in topology.internal_topics}
-    tasks, topics, sizes = {}, {}, [1]
+    tasks, topics, sizes = {}, dict[str, int](), [1]
     for sub_topology in topology.sub_topologies:
         names = list(_topics(topology, sub_topology))
         old = next((move.counts[name] for name in names if name in move.counts), None)

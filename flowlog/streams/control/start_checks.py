@@ -170,7 +170,7 @@ def check_partition_counts(
         for name in inputs if own and not node.is_clock else ():
             if counts.get(name, own) != own and name not in unread:
                 raise TopologyError(
-                    f"{name} has {counts[name]} partitions, but the state of {node.name} has {own}:"
+                    f"the partition count of {name} is {counts[name]}, but the state of {node.name} has {own}:"
                     " its records would not find their keys' state",
                     code="PARTITIONS_CHANGED",
                     hint="stop the workers, and move the state; APP is the app's code",

@@ -65,7 +65,7 @@ class TaskTraces:
             return
         if place not in self._open:
             parent = context_in(message.headers())
-            own = attributes("process", topic) | {
+            own: dict[str, Any] = attributes("process", topic) | {
                 "messaging.consumer.group.name": self._app,
                 "messaging.destination.partition.id": str(message.partition()),
                 "messaging.kafka.offset": offset,

@@ -126,15 +126,16 @@ class Backfills:
     def _is_inherited(self, backfill: Backfill) -> bool:
         """Whether an aggregate reads its own records in a partition that had its keys before."""
         source = self._sources.get(backfill.topic)
-        owner = source and source.node.owner
+        owner = source.node.owner if source else None
         return owner is not None and backfill.targets == (owner.name,)
 
     def _inherited(self, last: TaskPosition) -> Iterator[Backfill]:
         yield from filter(self._is_inherited, last.backfills)
-        for node in self._task.sub_topology.stores:
-            if isinstance(node, DeciderNode) and node.name not in last.stores:
-                for topic in node.model.topics.events, node.model.topics.outcomes:
-                    yield from self._in_earlier_partitions(topic, (node.name,))
+        for topics in self._around.topology.aggregate_topics():
+            for topic in (one for one in (topics.events, topics.outcomes) if one in self._sources):
+                owner = self._sources[topic].node.owner
+                if owner is not None and owner.name not in last.stores:
+                    yield from self._in_earlier_partitions(topic, (owner.name,))
 
     def _in_earlier_partitions(self, topic: str, names: tuple[str, ...]) -> Iterator[Backfill]:
         if self._around.topology.placement.number:
