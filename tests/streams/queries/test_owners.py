@@ -83,4 +83,6 @@ def test_a_query_that_does_not_wait_finds_a_task_that_has_moved(world, monkeypat
     world.owners.refresh()
     world.positions.return_value = {("clicks", 0): TaskPosition(owner="heir:1")}
     world.now_s += 1
-    assert RoutedTables(world.worker)._read(ReadOptions(wait_s=0), Query("counts"), 0) is page
+    world.worker.partition_count.return_value = 1
+    read = RoutedTables(world.worker)._reader(ReadOptions(wait_s=0), "counts")
+    assert read(Query("counts"), 0) is page
