@@ -200,6 +200,7 @@ class ReadyAggregation:
     checked_update: makes an `update` for a step that goes on after a failure. It first passes a value
         that lacks its declared type to a function, as a state, to learn whether it can be stored.
     merge: merges a later state into an earlier one in place and returns the earlier.
+    formula: a text that changes when `result` gives other rows for the same states.
     merges_exactly: merging in any order gives the same result as updating.
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
@@ -213,6 +214,7 @@ class ReadyAggregation:
     checked_update: Callable[[Callable[[Any], object]], Callable[[Any, Any], Any]]
     merge: Callable[[Any, Any], Any]
     result: Callable[[Any], Any]
+    formula: str
     merges_exactly: bool
     needs_order: bool
     cannot_undo: tuple[str, ...]
@@ -308,6 +310,7 @@ class _Generator:
             checked_update=partial(functions["checked"], state),
             merge=functions["merge"],
             result=functions["result"],
+            formula=repr((literal, [(one.level, one.size, one.scale) for one in columns.values()])),
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
             needs_order=any(column.kind in _ORDERED for column in columns.values()),
             cannot_undo=tuple(

@@ -358,6 +358,8 @@ class WorkerSimulation:
         topics = sessions[0].topology.source_topics()
         if len(parts) < sum(len(self.cluster.topics[name]) for name in topics):
             return "a partition has no task"
+        if any(x.walker.has_work(task) for x in sessions for task in x.tasks.running.values()):
+            return "a task walks over its rows"
         tasks = (task for session in sessions for task in session.tasks.running.values())
         busy = (task for task in tasks if task.is_dirty or not task.inputs.is_idle)
         return next((f"task {task.id} has work" for task in busy), "")

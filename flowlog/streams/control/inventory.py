@@ -26,11 +26,11 @@ from flowlog.streams.topology.names import (
     CRON_SUFFIX,
     DEFINITION_SUFFIX,
     FAILURES_SUFFIX,
+    RESYNC_SUFFIX,
     TYPES_SUFFIX,
     changelog_topic,
     cron_topic,
     definition_topic,
-    failure_topic,
     reset_topic,
 )
 from flowlog.streams.topology.topology import Topology
@@ -39,7 +39,7 @@ from .logs import read_definitions
 from .reset_lock import read_attempts
 
 _KINDS: Final = ("changelog", "repartition")
-_OF_EVERY_APP: Final = DEFINITION_SUFFIX, FAILURES_SUFFIX
+_OF_EVERY_APP: Final = DEFINITION_SUFFIX, FAILURES_SUFFIX, RESYNC_SUFFIX
 
 
 @dataclass(frozen=True)
@@ -212,7 +212,7 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         app,
         positions,
         counts,
-        tuple(sorted({*own, definition_topic(app), failure_topic(app)} & counts.keys())),
+        tuple(sorted({*own, *(app + suffix for suffix in _OF_EVERY_APP)} & counts.keys())),
         tuple(sorted(unused & counts.keys())),
         commits.foreign,
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},

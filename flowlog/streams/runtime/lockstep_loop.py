@@ -39,6 +39,8 @@ class LockstepLoop(TaskLoop):
             return inf
         if self._has_more_work or any(t.is_dirty or t.wall_timers.may_be_due for t in tasks):
             return 0.0
+        if any(map(self._walker.has_work, tasks)):
+            return 0.0 if self._walker.is_busy else self.begin_pause()
         if any(task.backfills.pending for task in tasks):
             return 0.0 if self._backfiller.is_reading else self.begin_pause()
         if any((time := task.progress.upstream.time) and time.is_any_settling for task in tasks):

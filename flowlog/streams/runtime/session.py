@@ -40,6 +40,7 @@ from .links import Links
 from .lockstep_loop import LockstepLoop
 from .membership import Membership
 from .replays import Replays
+from .row_walker import RowWalker
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
@@ -177,6 +178,7 @@ class Session:
         if options.is_lockstep:
             tasks.waits_to_settle, steps.pace = False, OneByOne()
         self.replays = stack.enter_context(closing(Replays(transport, links, steps)))
+        self.walker = stack.enter_context(closing(RowWalker(links, steps, options.open_store)))
         self.committer = Committer(links, tasks, intake, steps, polls)
         self.membership = Membership(links, tasks, intake, self.committer, polls)
         self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
@@ -190,6 +192,7 @@ class Session:
             committer=self.committer,
             backfiller=stack.enter_context(closing(Backfiller(links, steps))),
             replays=self.replays,
+            walker=self.walker,
             commit_interval_s=options.commit_interval_ms / 1000,
         )
 

@@ -18,6 +18,7 @@ from .intake import Intake
 from .links import Links
 from .membership import Membership
 from .replays import Replays
+from .row_walker import RowWalker
 from .step_runner import StepRunner
 from .timekeeper import Timekeeper
 
@@ -48,6 +49,7 @@ class TaskLoop:
         committer: Committer,
         backfiller: Backfiller,
         replays: Replays,
+        walker: RowWalker,
         commit_interval_s: float,
     ) -> None:
         self._links = links
@@ -61,6 +63,7 @@ class TaskLoop:
         self._committer = committer
         self._backfiller = backfiller
         self._replays = replays
+        self._walker = walker
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         stages = (one for part in links.topics.topology.sub_topologies for one in part.stages)
@@ -93,6 +96,8 @@ class TaskLoop:
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._check_time()
             self._maybe_commit(is_behind=is_behind)
+            if self._walker.run(self._tasks.running.values()):
+                self._commit()
         except REDONE as error:
             self._roll_back(error)
 
@@ -119,7 +124,7 @@ class TaskLoop:
         return polled, is_behind
 
     def _poll_wait_s(self) -> float:
-        if self._backfiller.is_reading:
+        if self._backfiller.is_reading or self._walker.is_busy:
             return 0.0
         tasks = self._tasks.running.values()
         wait_s = min(self._timekeeper.wait_s, IDLE_POLL_S)

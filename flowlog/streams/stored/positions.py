@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum
 from typing import Final
 
 import msgspec
@@ -40,6 +41,34 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
     offset: int
     end_offset: int
     partition: int = -1
+
+
+class RowCursor(msgspec.Struct, frozen=True, array_like=True):
+    """How far a walk over a store has come. A whole key may be too long for a commit.
+
+    head: the first bytes of the last key that was read.
+    count: how many keys with these first bytes were read.
+    """
+
+    head: bytes = b""
+    count: int = 0
+
+
+class ResyncStep(IntEnum):
+    DELETING = 0
+    WRITING = 1
+    DONE = 2
+
+
+class ResyncProgress(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """The last `Resync` that a task has begun. Its step goes on at the key `head`."""
+
+    number: int = 0
+    step: ResyncStep = ResyncStep.DONE
+    head: bytes = b""
+
+
+NO_RESYNC: Final = ResyncProgress()
 
 
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -98,6 +127,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
+    resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
     def has_filled(self, target: str) -> bool:

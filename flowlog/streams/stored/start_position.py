@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from flowlog.streams.topology.topology import SubTopology
 
-from .positions import TaskPosition
+from .positions import NO_RESYNC, TaskPosition
 
 
 def start_position(
@@ -43,6 +43,7 @@ def start_position(
         own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
         command_senders=tuple({name for one in oldest_first for name in one.command_senders}),
         jumps=(),
+        resync=min((one.resync for one in oldest_first if one.resync.number), default=NO_RESYNC),
     )
 
 

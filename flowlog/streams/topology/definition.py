@@ -17,6 +17,7 @@ import msgspec
 from flowlog.client.topics import known_id
 
 from .nodes import FoldNode
+from .row_paths import output_topics
 from .state_forms import form_change, state_form
 from .topology import Topology
 from .wiring import code_checksums, is_other_code, wiring
@@ -29,12 +30,16 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     wiring: see `wiring`.
     code: see `code_checksums`.
     subtracts: it is a fold that undoes old rows.
+    outputs: see `output_topics`; None if they are unknown.
+    columns: a hash of how an `fl.agg` makes a row from its state.
     """
 
     form: str = ""
     wiring: tuple[str, ...] = ()
     code: str = ""
     subtracts: bool = False
+    outputs: tuple[str, ...] | None = None
+    columns: str = ""
 
 
 class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,8 +88,14 @@ def define(topology: Topology, topic_ids: Mapping[str, str]) -> Definition:
         watched |= topology.topics_before(sub_topology)
         for node in sub_topology.stores:
             subtracts = isinstance(node, FoldNode) and node.folds_rows
+            aggregation = node.aggregation if isinstance(node, FoldNode) else None
             stores[node.name] = StoreDefinition(
-                state_form(node), facts.get(node.name, ()), code[node.name], subtracts
+                state_form(node),
+                facts.get(node.name, ()),
+                code[node.name],
+                subtracts,
+                output_topics(node),
+                _hash(aggregation.formula) if aggregation else "",
             )
     topics = {topic_checksum(name): topic_ids.get(name, "")[:8] for name in sorted(watched)}
     state = {name: (store.form, store.wiring) for name, store in stores.items()}

@@ -16,6 +16,7 @@ RESET_SUFFIX: Final = ".flowlog-reset"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
 FAILURES_SUFFIX: Final = "-flowlog-failures-changelog"
+RESYNC_SUFFIX: Final = "-flowlog-resync-changelog"
 TYPES_SUFFIX: Final = "-flowlog-types-changelog"
 LOADED_TYPES_TOPIC: Final = f"__produce{TYPES_SUFFIX}"
 _LEGAL: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
@@ -80,6 +81,11 @@ def definition_topic(app: str) -> str:
 def failure_topic(app: str) -> str:
     """Where a version notes the failures that leave no dead letter; see `stored.failures`."""
     return app + FAILURES_SUFFIX
+
+
+def resync_topic(app: str) -> str:
+    """The log of the requests to write a table's rows again; see `control.resync`."""
+    return app + RESYNC_SUFFIX
 
 
 def types_topic(app: str) -> str:

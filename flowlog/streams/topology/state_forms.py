@@ -46,6 +46,11 @@ def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
     return ""
 
 
+def window_of_form(form: str) -> str:
+    """See `window_text`."""
+    return form.split()[2] if form else "none"
+
+
 def _fields(form: str) -> set[str]:
     return {name for names in form.split(" ", 3)[3:] for name in names.split(",")}
 

@@ -134,7 +134,7 @@ class Pipeline:
     def bind_replay(
         self, segment: Segment, step: Node, time_arguments: TimeArguments, topic: str
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment for dead letters, which no look-ahead has seen."""
+        """Bind a segment for dead letters or stored rows, which no look-ahead has seen."""
         return self._bind(segment, step, time_arguments, topic, looks_ahead=False)
 
     # Work

@@ -8,7 +8,7 @@ recreated from them can redo the work.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.dead_letters import Letter, State
@@ -22,7 +22,9 @@ from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.progress import plan_input, plan_progress
+from flowlog.streams.topology.row_paths import compile_rows
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId
 
@@ -83,6 +85,7 @@ class Task:
         self.committed_position = position
         self.topics = tuple(topics)
         self.record_count = 0
+        self.resync = position.resync
         self._topology = topology
         self._topic_ids = around.topic_ids
         plan = plan_progress(topology, self.id, topics, around.partition_counts)
@@ -252,6 +255,7 @@ class Task:
             finished=progress.finished,
             is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,
             member=member,
+            resync=self.resync,
         )
         return self._stamp.apply(position)
 
@@ -281,6 +285,13 @@ class Task:
         return self.is_loaded and not self.progress.upstream.are_writers_idle
 
     # Wiring
+
+    def bind_rows(
+        self, table: StoreNode, steps: Collection[Node]
+    ) -> Callable[[Sequence[Any]], None]:
+        """The function that hands updates of a table to some of the steps after it."""
+        segment = compile_rows(self.sub_topology, table, steps)
+        return self.pipeline.bind_replay(segment, table, self._time_arguments, "")
 
     def _time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
         """See `TimeArguments`."""

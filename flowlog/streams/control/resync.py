@@ -1,0 +1,186 @@
+"""Asks the tasks of an app to write a table's rows to its outputs again, and waits for them.
+
+    requests = request_resyncs(admin, app, [Resync("spent", topics)], request_id)   all rows
+    requests = request_resyncs(admin, app, plan_corrections(new, old), request_id)  what differs
+    wait_for_resyncs(admin, app, requests, pause)
+
+`app` is the application id, with its version. A request waits in the log until that version is live and
+has workers. The tasks do the writing, so that a row never overtakes a newer update; see `tasks.resyncs`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.stored.positions import ResyncStep, TaskPosition
+from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
+from flowlog.streams.topology.definition import Definition, StoreDefinition, define
+from flowlog.streams.topology.names import changelog_topic, resync_topic
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.nodes.folds import CLOSES_AFTER
+from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.state_forms import window_of_form
+from flowlog.streams.topology.topology import Topology
+
+from .control_log import ControlLog
+from .inventory import Inventory
+
+POLL_S: Final = 0.2
+_KEY_TIMES: Final = {"keyed": 0, "foreign key": 0, "grid": 1, "sliding": 1, "session": 2}
+"""How many times of a window the keys in the outputs have."""
+
+
+class ResyncLog(ControlLog[Resync]):
+    """Each version of an app has its own, which a reset deletes."""
+
+    def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
+        super().__init__(admin, resync_topic(app), Resync, refuses_hidden=refuses_hidden)
+
+    def take(self, offset: int, entry: Resync) -> None:
+        if not self.has(entry):
+            last = self.entries[-1].number if self.entries else 0
+            self.entries.append(replace(entry, number=max(entry.number, last + 1)))
+
+    def has(self, request: Resync) -> bool:
+        wanted = request.id, request.table, request.topics
+        return any((one.id, one.table, one.topics) == wanted for one in self.entries)
+
+
+def request_resyncs(
+    admin: Admin, app: str, resyncs: Sequence[Resync], request_id: str
+) -> list[Resync]:
+    """Store the requests that the log lacks under this id; return all that have the id."""
+    log, now_ms = ResyncLog(admin, app, refuses_hidden=True).read(), admin.clock.now_ms()
+    named = (replace(one, id=request_id, number=now_ms) for one in resyncs)
+    if new := [one for one in named if not log.has(one)]:
+        log.append(*new)
+        log.read()
+    return [one for one in log.entries if one.id == request_id]
+
+
+def unfinished_partitions(
+    admin: Admin, app: str, request: Resync, step: ResyncStep = ResyncStep.DONE
+) -> list[int]:
+    """The partitions of the table whose tasks have not committed this step of a stored request."""
+    positions = _last_positions(admin.positions(app), request.table)
+    goal = request.number, step
+    behind = [n for n, one in positions.items() if (one.resync.number, one.resync.step) < goal]
+    parts = admin.partitions([changelog_topic(app, request.table)])
+    # A task that has never had a record may have no offset to commit.
+    if silent := [part for part in parts if part.number not in positions]:
+        ends = admin.end_offsets(silent)
+        behind += [part.number for part in silent if ends[part] or request.earlier]
+    return sorted(behind)
+
+
+def wait_for_resyncs(
+    admin: Admin,
+    app: str,
+    requests: Sequence[Resync],
+    pause: Callable[[float], None],
+    report: Callable[[str], None] = lambda text: None,
+) -> None:
+    """Return when the rows are committed to the topics. Sinks may not have written them yet.
+
+    `pause` waits for so many seconds, and raises to give up. The requests then stay in force.
+    """
+    reported = ""
+    for request in requests:
+        while True:
+            try:
+                if not (left := unfinished_partitions(admin, app, request)):
+                    break
+                text = f"writing the rows of {request.table}; partitions left: {len(left)}"
+            except ClientError as error:
+                if not is_transient(error):
+                    raise
+                text = f"waiting for the cluster: {error}"
+            if text != reported:
+                report(reported := text)
+            pause(POLL_S)
+
+
+def plan_corrections(topology: Topology, earlier: Inventory) -> list[Resync]:
+    """What makes the outputs equal to the tables, after a switch from another version.
+
+    Args:
+        earlier: that version's inventory, with its `definitions`, taken after its last commit. Its
+            changelogs must stay as they are until the requests are done.
+    """
+    now, resyncs = define(topology, {}), []
+    for _, node in topology.tables():
+        topics, table = output_topics(node), _earlier_table(node, now, earlier)
+        known = earlier.definition.stores.get(node.name, StoreDefinition()).outputs
+        kept = tuple(one for one in topics if table and (known is None or one in known))
+        if kept:
+            resyncs.append(Resync(node.name, kept, table))
+        if new := tuple(one for one in topics if one not in kept):
+            resyncs.append(Resync(node.name, new))
+    return resyncs
+
+
+def correction_gaps(topology: Topology, earlier: Inventory) -> Iterator[str]:
+    """What `plan_corrections` cannot correct. A command shows it before the switch."""
+    now = define(topology, {})
+    for _, node in topology.tables():
+        if node.name not in earlier.tables or not (topics := ", ".join(output_topics(node))):
+            continue
+        table = _earlier_table(node, now, earlier)
+        if table is None:
+            yield f"{node.name} has another kind of keys, so its old rows are not deleted from {topics}"
+        elif table.has_other_windows:
+            yield f"windows that are past the retention of {node.name} keep their old size in {topics}"
+
+
+def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> EarlierTable | None:
+    """None if there is none, or if the readers of the outputs could not decode its keys."""
+    before, changelog = earlier.definition, changelog_topic(earlier.app, node.name)
+    if node.name not in earlier.tables or changelog not in earlier.partition_counts:
+        return None
+    old, new = before.stores.get(node.name), now.stores[node.name]
+    layout = _layout(node.name, before if old else now)
+    if _KEY_TIMES[layout] != _KEY_TIMES[_layout(node.name, now)]:
+        return None
+    has_other_windows = _has_other_windows(node, before, now)
+    closes = old is not None and any(fact.startswith(CLOSES_AFTER) for fact in old.wiring)
+    positions = _last_positions(earlier.positions, node.name) if closes else {}
+    is_same = old is not None and (old.form, old.columns) == (new.form, new.columns)
+    return EarlierTable(
+        changelog,
+        layout,
+        is_comparable=is_same and not has_other_windows and closes == node.emits_on_close,
+        has_other_windows=has_other_windows,
+        closed_at_ms={number: one.stream_time_ms for number, one in positions.items()},
+    )
+
+
+def _has_other_windows(node: StoreNode, before: Definition, now: Definition) -> bool:
+    if node.window_of_rows is not None:
+        return any(_has_other_windows(table, before, now) for table in node.derived_from)
+    new = now.stores[node.name]
+    return window_of_form(before.stores.get(node.name, new).form) != window_of_form(new.form)
+
+
+def _layout(table: str, definition: Definition) -> RowLayout:
+    match window_of_form(definition.stores[table].form).partition("(")[0]:
+        case "none":
+            other = definition.stores.get(f"{table}-subscriptions")
+            return "foreign key" if other and not definition.stores[table].wiring else "keyed"
+        case "session":
+            return "session"
+        case "sliding":
+            return "sliding"
+    return "grid"
+
+
+def _last_positions(
+    positions: Mapping[TopicPart, TaskPosition], table: str
+) -> dict[int, TaskPosition]:
+    """By partition, the last commit of the task that has the table."""
+    oldest_first = sorted(positions.items(), key=lambda item: item[1].commit_number)
+    return {number: one for (_, number), one in oldest_first if table in one.stores}

@@ -1,0 +1,132 @@
+"""Reads a store in bounded batches, and turns its entries into the updates that a table emits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from flowlog.streams.state.entry import Update
+from flowlog.streams.state.store import Store, prefix_end
+from flowlog.streams.stored.positions import RowCursor
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.windows.keys import (
+    SPAN_BYTES,
+    START_BYTES,
+    WAITING,
+    WINDOWS_END,
+    flagged,
+    pack_start,
+    span_store_key_of_changelog,
+)
+from flowlog.streams.windows.kinds import GridWindow, SessionWindow, SlidingWindow, SpanWindow
+
+BATCH_ROWS: Final = 20_000
+BATCH_BYTES: Final = 4 << 20
+CURSOR_BYTES: Final = 96
+_CHECK_ROWS: Final = 16
+
+IsOver = Callable[[], bool]
+"""Whether a batch has had its time."""
+
+
+class RowScan:
+    """A walk over the keys of a store, from a cursor on."""
+
+    def __init__(
+        self, store: Store, cursor: RowCursor, begin: bytes = b"", end: bytes | None = None
+    ) -> None:
+        self._store, self._end = store, end
+        self._head, self._count = cursor.head, cursor.count
+        self.next_key = max(begin, cursor.head)
+        """All keys below it have been read."""
+        for key, _ in islice(store.scan(self.next_key, end), cursor.count):
+            if key[:CURSOR_BYTES] == cursor.head:
+                self.next_key = key + b"\0"
+        self.is_done = False
+
+    @property
+    def cursor(self) -> RowCursor:
+        return RowCursor(self._head, self._count)
+
+    def batch(self, is_over: IsOver) -> Iterator[tuple[bytes, bytes]]:
+        """The next keys and stored values. The caller takes all of them."""
+        size_bytes = 0
+        for count, (key, stored) in enumerate(self._store.scan(self.next_key, self._end), 1):
+            yield key, stored
+            head = key[:CURSOR_BYTES]
+            self._head, self._count = head, self._count + 1 if head == self._head else 1
+            size_bytes += len(key) + len(stored)
+            is_full = count >= BATCH_ROWS or size_bytes >= BATCH_BYTES
+            if is_full or (not count % _CHECK_ROWS and is_over()):
+                self.next_key = key + b"\0"
+                return
+        self.is_done = True
+
+
+class StoredRows:
+    """One partition of a table, as of its task's last commit."""
+
+    def __init__(self, node: StoreNode, store: Store) -> None:
+        self._node, self._store = node, store
+        self._head = node.stored_key(b"")
+        self._decode = bytes if node.mirrors_topic else node.result_serde.decode
+        self.time_ms = store.position().stream_time_ms
+
+    def scan(self, cursor: RowCursor) -> RowScan:
+        """It leaves out the operator's internal entries."""
+        end = prefix_end(self._head) if self._node.window is None else WINDOWS_END
+        return RowScan(self._store, cursor, self._head, end)
+
+    def update(self, at: bytes, stored: bytes) -> Update:
+        """A stored row as a new one. `at` is its key in the store."""
+        timestamp_ms, encoded = self._node.stored_value(stored)
+        return self.emitted_key(at), self._decode(encoded), timestamp_ms, encoded, None
+
+    def emitted_key(self, at: bytes) -> bytes:
+        match self._node.window:
+            case None:
+                return at[len(self._head) :]
+            case SessionWindow():
+                return at[SPAN_BYTES:] + at[:SPAN_BYTES]
+            case SlidingWindow():
+                return at[SPAN_BYTES:] + at[START_BYTES:SPAN_BYTES]
+        return at[START_BYTES:] + at[:START_BYTES]
+
+    def store_key(self, key: bytes) -> bytes:
+        """The reverse of `emitted_key`."""
+        window, start = self._node.window, key[-START_BYTES:]
+        match window:
+            case None:
+                return self._head + key
+            case SessionWindow():
+                return span_store_key_of_changelog(key)
+            case SlidingWindow():
+                start = pack_start(int.from_bytes(start) + window.size_ms) + start
+        return start + key[:-START_BYTES]
+
+    def is_held_back(self, at: bytes, time_ms: int) -> bool:
+        """Whether only the table itself may emit this window, at a later time."""
+        window = self._node.window
+        if window is not None and self._node.emits_on_close:
+            first_ms = int.from_bytes(at[:START_BYTES])
+            if isinstance(window, SpanWindow):
+                return first_ms + window.wait_ms >= time_ms
+            return window.end_of(first_ms) + window.grace_ms > time_ms
+        # When a session grows, its table deletes only the keys that it has emitted itself.
+        is_session = isinstance(window, SessionWindow)
+        return is_session and self._store.get(flagged(at, WAITING)) is not None
+
+    def may_have_expired(self, key: bytes) -> bool:
+        """Whether the table may have forgotten the window at the time of this emitted key."""
+        window = self._node.window or self._node.window_of_rows
+        if window is None:
+            return False
+        time_ms = int.from_bytes(key[-START_BYTES:])
+        if isinstance(window, SessionWindow):
+            time_ms = int.from_bytes(key[-SPAN_BYTES:-START_BYTES])
+        elif isinstance(window, SlidingWindow):
+            time_ms += window.size_ms
+        elif isinstance(window, GridWindow):
+            time_ms -= time_ms % window.every_ms
+        return time_ms + window.retention_ms <= self.time_ms
