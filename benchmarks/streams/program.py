@@ -105,7 +105,7 @@ class Program:
         assert self._process.stdout is not None
         for line in self._process.stdout:
             word, *numbers = line.split() or [""]
-            if word in ("first", "restored"):
+            if word in ("first", "restored", "migrated"):
                 if word == "first":
                     self._cpu_at_first_s = cpu_seconds(self._process.pid)
                 self._reports[word] = [float(number) for number in numbers]

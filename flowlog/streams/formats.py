@@ -12,6 +12,8 @@ from typing import Final
 from flowlog.streams.errors import StateError
 
 FORMAT: Final = 2
+WALKING_FORMAT: Final = 3
+"""Only of commits: those of an app with migrations, and of a task that walks over its rows at its start."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""
 REPARTITIONED: Final = "2+repartitioned"
@@ -21,17 +23,17 @@ REPARTITIONED: Final = "2+repartitioned"
 class NewerFormatError(StateError):
     """Data that a later release has written."""
 
-    def __init__(self, what: str, found: int | str) -> None:
+    def __init__(self, what: str, found: int | str, newest: int = FORMAT) -> None:
         super().__init__(
-            f"{what} has format {found}, and this release of flowlog reads formats up to {FORMAT}",
+            f"{what} has format {found}, and this release of flowlog reads formats up to {newest}",
             code="NEWER_FORMAT",
             hint="run the release that wrote it, or a later one; the data is unchanged",
         )
 
 
-def check_format(found: int | str, what: str) -> None:
+def check_format(found: int | str, what: str, newest: int = FORMAT) -> None:
     """Raises NewerFormatError unless this release reads that format."""
     if found == REPARTITIONED:
         return
-    if not str(found).isdecimal() or int(found) > FORMAT:
-        raise NewerFormatError(what, found)
+    if not str(found).isdecimal() or int(found) > newest:
+        raise NewerFormatError(what, found, newest)

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from flowlog.streams.errors import StateError
+from flowlog.streams.topology.definition import MIGRATED_AWAY
 from flowlog.streams.topology.names import reset_topic
+
+UNDO_OR_REBUILD: Final = (
+    "undo the change to keep the tables; or recompute them, with a new version= and flowlog app"
+    " rebuild, or in place"
+)
 
 
 def unfinished_reset(app: str, moving_to: int = 0) -> StateError:
@@ -67,4 +74,41 @@ def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> Stat
         f"{table} cannot be backfilled: {reason}",
         code="CANNOT_BACKFILL",
         hint=f"raise the app's version= and run flowlog app rebuild{afresh}",
+    )
+
+
+def state_type_changed(app: str, table: str, change: str, *, can_migrate: bool) -> StateError:
+    """`change`: see `definition.state_change`."""
+    if change == MIGRATED_AWAY:
+        hint = "run the newer code; to go back, add a migration from its type to this one"
+        return StateError(f"table {table}: its {change}", code="STATE_TYPE_CHANGED", hint=hint)
+    migrate = f"convert the stored rows with @{table.replace('-', '_')}.migrate; or "
+    is_of_values = can_migrate and not change.startswith(
+        ("keys", "windows", "values changed from agg")
+    )
+    return StateError(
+        f"table {table}: its {change}, so its stored state does not fit",
+        code="STATE_TYPE_CHANGED",
+        hint=(migrate if is_of_values else "") + UNDO_OR_REBUILD,
+        try_command=f"flowlog app reset {app}",
+    )
+
+
+def unknown_migration(table: str) -> StateError:
+    """Only a task's commit says which type its rows have."""
+    return StateError(
+        f"it is unknown whether {table} is migrated: the app's commits or its definition are lost",
+        code="CANNOT_MIGRATE",
+        hint="run the app once without the migration: with the old type if the migration has not"
+        " begun, and with the new type if it was complete. If it was interrupted, reset the app",
+    )
+
+
+def unfinished_walk(table: str) -> StateError:
+    """For code whose types do not fit a walk that a task has begun."""
+    return StateError(
+        f"a migration of {table}, or a backfill from it, is not complete",
+        code="CANNOT_MIGRATE",
+        hint="let the previous code finish it before you add or remove a migration; you may"
+        " correct that code's functions",
     )

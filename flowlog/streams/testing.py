@@ -36,6 +36,7 @@ from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.resources import Fakes
+from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
 from flowlog.streams.topology.topics import Topic
 
 if TYPE_CHECKING:
@@ -221,17 +222,19 @@ class TopologyTestDriver:
         """
         topic, sink = self._read_by(topic)
         key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
-        return [
-            Record(
-                cast(K, None if record.key is None else key_of(record.key)),
-                value := cast(V, None if record.value is None else value_of(record.value)),
-                sink.time_of(value, record.timestamp) if sink else record.timestamp,
-                record.headers,
-                record.partition,
-                record.offset,
-            )
-            for record in self._read_new(topic.name, sink.group if sink else topic.name)
-        ]
+        migrate, found = sink_decoder(sink.table if sink else None), []
+        for one in self._read_new(topic.name, sink.group if sink else topic.name):
+            value: Any = one.value
+            try:
+                if value is not None:
+                    value = migrate(value, one.headers) if migrate else value_of(value)
+            except SupersededRowError:
+                continue
+            key = cast(K, None if one.key is None else key_of(one.key))
+            time_ms = sink.time_of(value, one.timestamp) if sink else one.timestamp
+            headers = [] if migrate else one.headers
+            found.append(Record(key, value, time_ms, headers, one.partition, one.offset))
+        return found
 
     def read_raw(self, topic: str | Topic[Any, Any]) -> list[Record[bytes | None, bytes | None]]:
         """Like `read`, with keys and values as bytes; also works for internal topics."""
@@ -390,7 +393,7 @@ class TopologyTestDriver:
         self._work()
 
     def deploy(self, app: DeclaredApp, *, resources: Fakes | None = None) -> None:
-        """Go on with changed code, on the same topics and state. Its backfills run before it returns.
+        """Go on with changed code, on the same topics and state. Migrations and backfills run at once.
 
         From then on, use the topics and tables of the new app.
 

@@ -791,6 +791,7 @@ class DeclaredApp:
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W]: ...
     @overload
     def join(  # type: ignore[overload-overlap]
@@ -802,6 +803,7 @@ class DeclaredApp:
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None]: ...
     @overload
     def join(
@@ -813,6 +815,7 @@ class DeclaredApp:
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> TableJoinDecorator[K, V | None, W | None]: ...
     @overload
     def join(
@@ -825,6 +828,7 @@ class DeclaredApp:
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W]: ...
     @overload
     def join(
@@ -837,6 +841,7 @@ class DeclaredApp:
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None]: ...
     @overload
     def join(
@@ -953,6 +958,7 @@ class DeclaredApp:
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> Any:
         """Decorate a function of two values that have the same key.
 
@@ -975,6 +981,7 @@ class DeclaredApp:
                 `history`, how long each record waits for late versions.
             late: the topic for records past the grace; by default they are dropped with a warning.
             idle_close: emit unmatched records after this long without any record.
+            backfill: if a join of two tables is added to an app that has run, it begins with their rows.
             to: a topic for the results, or its name.
 
         Raises:
@@ -987,7 +994,7 @@ class DeclaredApp:
         if on_error is not None:
             policies.checked(on_error)
         options = JoinOptions(
-            how, to, name, on_error, within, grace, late, idle_close, on, fk, history
+            how, to, name, on_error, within, grace, late, idle_close, on, fk, history, backfill
         )
         return join_decorator(self, left, right, options)
 

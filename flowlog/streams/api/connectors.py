@@ -17,6 +17,7 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.records import Rec
 from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_topic
 from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import StoreNode
 
 from .stream import StreamLike, Topic, add_sink
 
@@ -121,13 +122,16 @@ def add_connector_sink(
     name = checked_name(name or f"{origin}-{sink.info.kind}", "sink")
     on_error = policies.checked(on_error or app.on_error)
     app._check_connector_name(name)
+    table = None
     if isinstance(stream, Topic):
         topic = stream
     else:
         node = stream._as_node()
         topic = app._sink_topic(checked_name(sink_topic(app.name, name), "topic"), node)
         topic.config = dict(_SINK_TOPIC_CONFIG)
-        add_sink(node, topic)
+        step = add_sink(node, topic)
+        if stream._is_table and isinstance(node, StoreNode):
+            table, step.feeds_table_sink = node, True
     app._add_connector(
         DeclaredSink(
             app=app.name,
@@ -137,5 +141,6 @@ def add_connector_sink(
             on_error=on_error,
             is_table=stream._is_table,
             owns_topic=owns_topic,
+            table=table,
         )
     )

@@ -460,6 +460,7 @@ def add_window_rows(
     node = _fold_node(app, windows, checked_name(name, "table"), TableOptions(), WindowRowsNode)
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True
+    node.keeps_rows = row is None
     if row is not None:
 
         def latest(state: Any, value: Any, context: Ctx) -> Any:

@@ -74,6 +74,7 @@ class JoinOptions:
     on: Callable[[Any], Any] | None = None
     foreign_key: str | Callable[[Any], Any] | None = None
     history: Duration | None = None
+    backfill: bool = False
 
 
 def join_decorator(
@@ -90,6 +91,13 @@ def join_decorator(
     how, within, on, fk = options.how, options.within, options.on, options.foreign_key
     if how not in ("inner", "left", "outer"):
         raise ConfigError(f"how={how!r}", hint='"inner", "left" or "outer"')
+    if options.backfill and not (
+        isinstance(left, Table) and isinstance(right, Table) and within is None
+    ):
+        raise ConfigError(
+            "backfill= is for a join of two tables",
+            hint="to join earlier records, raise the app's version= and run flowlog app rebuild",
+        )
     if options.history is not None:
         _check_history(left, right._as_node(), options)
         return JoinDecorator(app, left, right, options)
@@ -368,6 +376,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             state_serde=serde,
             function=function,
             tables=(left, right),
+            backfill=self._options.backfill,
             how=self._options.how,
         )
         connect_join(node, left, right)
@@ -406,6 +415,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             function=function,
             row_serde=left.result_serde,
             joined_serde=serde,
+            backfill=self._options.backfill,
             table=right,
             is_inner=self._options.how == "inner",
         )
@@ -431,6 +441,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             value_serde=serde,
             state_key_serde=left.state_key_serde,
             state_serde=serde,
+            backfill=self._options.backfill,
         )
         answers.add(node)
         return node

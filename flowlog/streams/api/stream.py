@@ -54,6 +54,8 @@ from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
 from flowlog.streams.windows.kinds import WindowKind
 
+from .migrating import add_migration
+
 if TYPE_CHECKING:
     from datetime import datetime
 
@@ -92,6 +94,7 @@ class StreamLike(Generic[K, V]):
         *,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> Self:
         """Write every record to a topic or to a sink of `fl.io`, and return this stream for chaining.
 
@@ -100,14 +103,18 @@ class StreamLike(Generic[K, V]):
         Args:
             name: a sink's name, under which it keeps its offsets; like "totals-sql" unless given.
             on_error: for a row that a sink cannot write; the app's policy unless given.
+            backfill: if the output is added to a table that has rows, it first gets those rows.
         """
+        if backfill and not self._is_table:
+            raise ConfigError("backfill= is for the output of a table")
         if not isinstance(topic, str | Topic):
             self._app._add_sink(self, topic, name, on_error)
-            return self
-        if name is not None or on_error is not None:
+        elif name is not None or on_error is not None:
             raise ConfigError("name= and on_error= are for a sink, not for a topic")
-        node = self._as_node()
-        add_sink(node, self._app._sink_topic(topic, node))
+        else:
+            add_sink(self._as_node(), self._app._sink_topic(topic, self._as_node()))
+        if backfill and isinstance(table := self._as_node(), StoreNode):
+            table.backfilled_outputs.add(table.sink_topics[-1].name)
         self._app._changed()
         return self
 
@@ -277,6 +284,12 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         result: T = self.__wrapped__(*args, **kwargs)
         return result
+
+    def migrate(self, function: F) -> F:
+        """Decorate `(old state) -> new state` for the step's `fl.State`; see `Table.migrate`."""
+        add_migration(self._node, read_function(function, caller_locals(1)))
+        self._app._changed()
+        return function
 
     def on_timer(self, name: str, *, wall_clock: bool = False) -> Callable[[F], F]:
         """Decorate the function that `ctx.timer(name, ...)` of this step calls.
@@ -497,7 +510,7 @@ def _same(
     return next(iter(known), None)
 
 
-def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
+def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> SinkNode:
     """Add a sink after `parent`.
 
     Raises:
@@ -522,7 +535,9 @@ def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
     if is_windowed:
         topic.key_serde = own
     topic.written_key_serde = topic.written_key_serde or own
-    parent.add(SinkNode(name=topic.name, key_serde=own, value_serde=topic.value_serde, topic=topic))
+    sink = SinkNode(name=topic.name, key_serde=own, value_serde=topic.value_serde, topic=topic)
+    parent.add(sink)
+    return sink
 
 
 def _check_value(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:

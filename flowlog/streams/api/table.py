@@ -36,6 +36,7 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.topology.table_rows import check_may_read
 
+from .migrating import add_migration
 from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ K = TypeVar("K")
 K2 = TypeVar("K2")
 V = TypeVar("V")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _TableBase(StreamLike[K, V]):
@@ -85,6 +87,18 @@ class _TableBase(StreamLike[K, V]):
 
         return calls.changes(self._app._connection(), self._as_node(), snapshot=snapshot)
 
+    def migrate(self, function: F) -> F:
+        """Decorate `(old state) -> new state`, to rename or retype fields of a fold's state.
+
+        If the stored rows have the old type, workers convert each row once before they take input.
+
+        Raises:
+            ConfigError: the table is no fold, or the function does not annotate both types.
+        """
+        add_migration(self._as_node(), read_function(function, caller_locals(1)))
+        self._app._changed()
+        return function
+
     def _set_undo(self, function: Callable[..., Any]) -> None:
         node = self._as_node()
         assert isinstance(node, FoldNode), node
@@ -107,20 +121,34 @@ class Table(_TableBase[K, V]):
     """
 
     def filter(  # type: ignore[override]  # a table of a table
-        self, predicate: Callable[[V], object], *, name: str | None = None
+        self, predicate: Callable[[V], object], *, name: str | None = None, backfill: bool = False
     ) -> Table[K, V]:
-        """The table of the rows for which the function is true; a row that stops matching is deleted."""
+        """The table of the rows for which the function is true; a row that stops matching is deleted.
+
+        Args:
+            backfill: if it is added to an app that has run, it begins with this table's rows.
+        """
         parent = self._as_node()
         checked_predicate(predicate)
         name = name or default_name(predicate, parent, "filter")
-        return self._derived(
-            name, lambda row, _: row if predicate(row) else None, parent.result_serde
+        table = self._derived(
+            name, lambda row, _: row if predicate(row) else None, parent.result_serde, backfill
         )
+        table._node.keeps_rows = True
+        return table
 
     def map(  # type: ignore[override]  # a table of a table
-        self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
+        self,
+        function: Callable[[V], R],
+        *,
+        name: str | None = None,
+        value: type[R] | None = None,
+        backfill: bool = False,
     ) -> Table[K, R]:
         """A table with the function applied to each row. For its changes: `@app.stream(table)`.
+
+        Args:
+            backfill: as for `filter`.
 
         Raises:
             TopologyError: the result type is unknown; pass it as `value`.
@@ -139,7 +167,7 @@ class Table(_TableBase[K, V]):
                 code="TYPE_UNKNOWN",
                 hint="annotate its result, or pass value=",
             )
-        return self._derived(name, lambda row, _: function(row), serde)
+        return self._derived(name, lambda row, _: function(row), serde, backfill)
 
     def repartition(self, *, name: str, partitions: int | None = None) -> NoReturn:
         """Raises ConfigError: the result would be a stream of updates, and no longer a table."""
@@ -150,7 +178,7 @@ class Table(_TableBase[K, V]):
         )
 
     def _derived(
-        self, name: str, function: Callable[[V, V], Any], serde: Serde[Any]
+        self, name: str, function: Callable[[V, V], Any], serde: Serde[Any], backfill: bool
     ) -> Table[K, Any]:
         """A table derived from this one row by row, implemented as a self-join."""
         parent = self._as_node()
@@ -163,6 +191,7 @@ class Table(_TableBase[K, V]):
             function=function,
             tables=(parent, parent),
             how="inner",
+            backfill=backfill,
         )
         connect_join(node, parent)
         return Table(self._app, node)

@@ -16,16 +16,19 @@ from typing import Final
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs import VersionLog, read_definitions
 from flowlog.streams.control.placement_log import as_placed
+from flowlog.streams.control.state_changes import unfinished_walks
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.row_paths import has_walks
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
@@ -53,6 +56,8 @@ class CatchUp:
         self._view = admin_of(connection.cluster)
         self._committed: Offsets = {}
         self._next_check_s = 0.0
+        self._definition_ids: set[str] = set()
+        self._definitions: tuple[Definition, ...] = ()
 
     def timeout_error(self) -> ClientError:
         """It names what is missing."""
@@ -81,6 +86,7 @@ class CatchUp:
     def _catch_up(self) -> None:
         self._topology = as_placed(self._view, self._connection.topology)
         self._until(self._missing_topics)
+        self._until(self._walk)
         self._until(self._backfill)
         writes = self._writes()
         topics, passed = set(writes), Offsets()
@@ -149,6 +155,19 @@ class CatchUp:
         names |= {sink.topic.name for sink in self._sinks}
         missing = names.difference(self._view.partition_counts()) if names else ()
         return f"a worker to create topic {min(missing)}" if missing else ""
+
+    def _walk(self) -> str:
+        topology = self._topology
+        if not any(map(has_walks, topology.sub_topologies)):
+            return ""
+        positions = self._view.positions(topology.app)
+        named = {one.definition for one in positions.values() if isinstance(one.definition, str)}
+        if named != self._definition_ids:
+            self._definitions = read_definitions(self._view, topology.app)
+            self._definition_ids = named
+        for walk in unfinished_walks(topology, positions, self._definitions):
+            return f"the {'migration of' if walk.migration else 'backfill from'} {walk.table}"
+        return ""
 
     def _backfill(self) -> str:
         parts = self._topology.sub_topologies

@@ -17,6 +17,7 @@ from flowlog.streams.ports import Admin, Committed
 from flowlog.streams.refusals import replaced
 from flowlog.streams.topology.definition import Definition, define
 from flowlog.streams.topology.names import failure_topic
+from flowlog.streams.topology.row_paths import migrations_id
 from flowlog.streams.topology.topology import Topology
 
 from .creating import RECHECK_AFTER_S, wait_for_ids
@@ -25,6 +26,7 @@ from .matches import may_pass
 from .new_failures import prepare_failure_topic
 from .start_checks import check_partition_counts
 from .starting import check_start
+from .state_changes import is_migrating
 from .topics import prepare_topics
 from .type_log import publish_types
 
@@ -65,9 +67,13 @@ class AppTopics:
         matched = {match.topic: match.topic_id for match in topology.matches if match is not None}
         names -= matched.keys()  # `MatchWatch` watches these.
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched
-        definition = define(topology, self.ids)
+        definition = define(topology, self.ids, inventory.definition)
         record_definition(admin, topology.app, definition, inventory.definitions)
-        self.definition_id = definition.id
+        self.definition, self.definition_id = definition, definition.id
+        self.migrations_id = migrations_id(topology)
+        self.may_migrate = bool(self.migrations_id) and (
+            not inventory.positions or is_migrating(topology, inventory.positions)
+        )
         self._definitions: dict[str, Definition | None] = {
             one.id: one for one in (*inventory.definitions, definition)
         }

@@ -23,6 +23,7 @@ from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.row_paths import has_walks
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .inventory import Inventory, filled_topics
@@ -74,11 +75,15 @@ def recover_offsets(
     if not positions:
         return
     offsets = {part: position.offset for part, position in positions.items()}
-    definition = define(topology, inventory.topic_ids)
+    definition = define(topology, inventory.topic_ids, inventory.definition)
     record_definition(admin, topology.app, definition, inventory.definitions)
     now_ms = admin.clock.now_ms()
+    # The changelogs do not say how far a walk had come, so its task must not seem to have this code.
+    ids = {
+        p: "" if has_walks(topology.sub_topology_of(p.topic)) else definition.id for p in positions
+    }
     metadata = {
-        part: encode_position(replace(position, definition=definition.id, commit_number=now_ms))
+        part: encode_position(replace(position, definition=ids[part], commit_number=now_ms))
         for part, position in positions.items()
     }
     try:

@@ -24,6 +24,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .inventory import Inventory
 from .letters import refuse_unsent_commands
+from .state_changes import event_problems
 
 WALL_CLOCK_HINT: Final = (
     "to recompute all tables and write all results again, keep the version and reset the app."
@@ -94,6 +95,8 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts) -> RebuildPlan:
             hint="restart a worker of the live version, which writes it again",
         )
     _refuse_wall_timers(inventory.definition, versions.live)
+    for problem in event_problems(topology, inventory.definition):
+        raise problem
     check_same_timing(topology, inventory.definition)
     refuse_unsent_commands(app, facts.letters, "rebuild")
     if not followed:

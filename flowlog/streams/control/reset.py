@@ -37,6 +37,7 @@ from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_un
 from .logs import VersionLog
 from .placement_log import PlacementEntry, PlacementLog
 from .reset_lock import Attempt, ResetLock, read_attempts
+from .state_changes import event_problems
 
 OwnTopics = Literal["skip", "reread"] | None
 FROM_START: Final = Position(Anchor.START)
@@ -149,6 +150,8 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
     inventory, topology = facts.inventory, facts.topology
     _refuse_other_version(inventory.app, facts.live)
     refuse_running(inventory, facts.members)
+    for problem in event_problems(topology, inventory.definition) if topology else ():
+        raise problem
     sources = sorted({part.topic for part in facts.ranges})
     app = inventory.app
     _refuse_repeated_commands(inventory, own_topics)

@@ -149,7 +149,11 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
     has_other_windows = _has_other_windows(node, before, now)
     closes = old is not None and any(fact.startswith(CLOSES_AFTER) for fact in old.wiring)
     positions = _last_positions(earlier.positions, node.name) if closes else {}
-    is_same = old is not None and (old.form, old.columns) == (new.form, new.columns)
+    is_same = (
+        old is not None
+        and (old.form, old.columns) == (new.form, new.columns)
+        and old.type_id in ("", new.type_id)
+    )
     return EarlierTable(
         changelog,
         layout,

@@ -8,20 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from itertools import product
-from typing import Final
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.refusals import cannot_backfill, unfinished_reset
+from flowlog.streams.refusals import (
+    UNDO_OR_REBUILD,
+    cannot_backfill,
+    state_type_changed,
+    unfinished_reset,
+)
 from flowlog.streams.stored.start_position import steps_moved_ahead
 from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_of
 from flowlog.streams.topology.compile import in_order
-from flowlog.streams.topology.definition import compare, define
+from flowlog.streams.topology.definition import Change, compare, define
 from flowlog.streams.topology.names import changelog_topic, definition_topic
 from flowlog.streams.topology.nodes import (
     StoreNode,
     source_topics,
 )
+from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import (
     Source,
     SubTopology,
@@ -30,11 +35,7 @@ from flowlog.streams.topology.topology import (
 )
 
 from .inventory import Inventory
-
-_UNDO_OR_REBUILD: Final = (
-    "undo the change to keep the tables; or recompute them, with a new version= and flowlog app"
-    " rebuild, or in place"
-)
+from .state_changes import event_problems, migrated_tables, row_problems
 
 
 def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
@@ -48,10 +49,13 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
         yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
     for name, ahead_ms in sorted(_moved_ahead(topology, inventory).items()):
         yield f"{name} now shares its time with a topic that is {ahead_ms / 1000:.1f} s ahead: its unread records of that time will be late or expired"
-    now = define(topology, inventory.topic_ids)
+    now = define(topology, inventory.topic_ids, inventory.definition)
     if any(inventory.lost_definitions.get(name, now.id) != now.id for name in now.stores):
         yield f"{definition_topic(topology.app)} lacks the app's last definition, so it is unknown which tables were computed by other functions"
-    changed = {one.store for one in compare(inventory.definition, now) if one.kind == "code"}
+    changes = list(compare(inventory.definition, now))
+    migrated = migrated_tables(topology, inventory.definition, now)
+    changed = {one.store for one in changes if one.kind == "code"} - migrated
+    yield from _late_outputs(topology, inventory, [x for x in changes if x.store not in migrated])
     for _, node in topology.stores():
         if node.name not in changed:
             continue
@@ -65,12 +69,27 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     yield from late_sinks(topology, inventory)
 
 
+def _late_outputs(
+    topology: Topology, inventory: Inventory, changes: Collection[Change]
+) -> Iterator[str]:
+    """The new output topics of tables. `late_sinks` has those of sinks."""
+    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    for _, node in topology.tables():
+        new = {one.detail for one in changes if (one.store, one.kind) == (node.name, "output")}
+        topics = set(output_topics(node))
+        if "" in new:
+            new = topics - inventory.partition_counts.keys() or topics
+        if late := sorted(new - of_sinks - node.backfilled_outputs):
+            yield f"{node.name} has a new output, which lacks the table's existing rows until they change: {', '.join(late)}"
+
+
 def late_sinks(topology: Topology, inventory: Inventory) -> Iterator[str]:
     """The new sinks of steps and tables, in an app that has already processed records."""
     for sink in topology.connectors if inventory.positions else ():
         if (
             sink.kind == "sink"
             and sink.owns_topic
+            and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
             and sink.topic.name not in inventory.partition_counts
         ):
             lacking = (
@@ -241,11 +260,13 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
             continue
         old = [table.name for table in node.derived_from if table.name in known]
-        if old:
+        if old and not node.backfill:
+            can_backfill = node.follows_rows or node.parents[0].carries_rows
+            add = "add it with backfill=True; or " if can_backfill and node.window is None else ""
             yield StateError(
                 f"{node.name} is new, and would lack the rows that table {old[0]} already has",
                 code="TABLE_ADDED",
-                hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
+                hint=f"{add}raise the app's version= and run flowlog app rebuild, or recompute in place",
                 try_command=f"flowlog app reset {topology.app}",
             )
     for node, topic in _new_on_consumed_topics(topology, inventory):
@@ -325,20 +346,18 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     }
     changes = [one for one in compare(inventory.definition, now) if one.store in stored]
     reset = f"flowlog app reset {app}"
+    yield from event_problems(topology, inventory.definition)
     for change in changes:
         if change.kind == "form":
-            yield StateError(
-                f"table {change.store}: its {change.detail}, but its stored state has the old format",
-                code="STATE_TYPE_CHANGED",
-                hint=_UNDO_OR_REBUILD,
-                try_command=reset,
-            )
+            node = next(node for _, node in topology.stores() if node.name == change.store)
+            yield state_type_changed(app, node.name, change.detail, can_migrate=node.can_migrate)
+    yield from row_problems(topology, inventory, now)
     for change in changes:
         if change.kind == "wiring":
             yield StateError(
                 f"{change.store} has changed, but its state was computed with {change.detail}",
                 code="STEP_CHANGED",
-                hint=_UNDO_OR_REBUILD,
+                hint=UNDO_OR_REBUILD,
                 try_command=reset,
             )
     lost = inventory.lost_definitions

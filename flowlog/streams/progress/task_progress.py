@@ -91,6 +91,8 @@ class TaskProgress:
         self.needs_commit = False
         self.finished = 0
         """The drain request that the task has met."""
+        self.is_held = False
+        """Whether its time stands still, because it walks over its rows."""
         self.defers_marks = False
         self.alerts: list[Alert] = []
         """For the log; whoever writes them clears the list."""
@@ -182,6 +184,8 @@ class TaskProgress:
 
     def _note_processed(self) -> None:
         """Stream time stops waiting once those marks are processed."""
+        if self.is_held:
+            return
         for topic, writers in self.upstream.writers.items():
             if writers.unread_end and writers.note_offset(self.processed_offset(topic)):
                 self.needs_commit |= self.marks.has_unreported_end
@@ -291,7 +295,7 @@ class TaskProgress:
 
     def settle(self) -> None:
         """See `StreamTime.settle`."""
-        if (time := self.upstream.time) is not None:
+        if (time := self.upstream.time) is not None and not self.is_held:
             self.needs_commit |= self.marks.settle()
             self.needs_commit |= time.settle() > self._steps.stream_time_ms
             self._steps.stream_time_ms = time.now_ms

@@ -223,7 +223,7 @@ class LocalTables:
         task = self._host.running().get(task_id)
         if task is not None and task.is_loaded and not task.serves(query.table):
             raise NotHereError(
-                f"partition {partition} of table {query.table!r} is being backfilled"
+                f"partition {partition} of table {query.table!r} is being backfilled or migrated"
             )
         if task is not None and task.is_loaded:
             position = position_of(task)  # what is read may be newer, but not older

@@ -209,7 +209,9 @@ class Committer:
         producer = "" if is_released else links.output.transactional_id
         member = "" if is_released else links.input.member_id()
         position = task.position(owner=self.address, producer=producer, member=member)
-        position = replace(position, definition=links.topics.definition_id)
+        position = replace(
+            position, definition=links.topics.definition_id, migrations=links.topics.migrations_id
+        )
         offsets = []
         for topic, offset in task.next_offsets.items():
             topic_id = links.topics.ids.get(topic, "")

@@ -75,7 +75,7 @@ class LockstepLoop(TaskLoop):
         if self.turns_left <= 0:
             return []
         self.turns_left -= 1
-        tasks = list(self._tasks.running.values())
+        tasks = [task for task in self._tasks.running.values() if not task.walks.holds_input]
         if self.holds_commits or all(task.is_loaded for task in tasks):
             return tasks
         return [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
@@ -91,7 +91,7 @@ class LockstepLoop(TaskLoop):
         if self.holds_commits:
             return
         for task in self._tasks.running.values():
-            if not task.calls.is_waiting:
+            if not (task.calls.is_waiting or task.walks.holds_input):
                 task.progress.note_idle()
             self._has_more_work |= task.is_dirty and not task.is_loaded  # Queries wait for that.
         self._committer.commit()

@@ -17,6 +17,7 @@ from flowlog.base.logs import RARELY
 from flowlog.client.bounded import BoundedReader
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.control.resync import ResyncLog, unfinished_partitions
+from flowlog.streams.control.state_changes import has_other_code
 from flowlog.streams.runtime.tasks.resyncs import TaskResync, next_request
 from flowlog.streams.runtime.tasks.stored_rows import IsOver
 from flowlog.streams.runtime.tasks.task import Task
@@ -63,7 +64,7 @@ class RowWalker:
 
     def has_work(self, task: Task) -> bool:
         """Whether the task has rows left to walk over."""
-        return self._request_of(task) is not None
+        return task.walks.holds_input or self._request_of(task) is not None
 
     def run(self, tasks: Collection[Task]) -> bool:
         """Give the tasks a batch each, for a while. Returns whether there is something to commit."""
@@ -75,9 +76,12 @@ class RowWalker:
         now_s = self._links.clock.monotonic_s
         end_s = now_s() + WORK_S
         for task in tasks:
-            if self.has_work(task) and _is_free(task) and now_s() < end_s:
+            if has_batch and now_s() >= end_s:
+                break
+            if self.has_work(task) and _is_free(task):
+                advance = self._walk if task.walks.pending else self._resync
                 try:
-                    has_batch |= self._resync(task, lambda: now_s() >= end_s)
+                    has_batch |= advance(task, lambda: now_s() >= end_s)
                 except ClientError as error:
                     if not is_transient(error):
                         raise
@@ -103,6 +107,23 @@ class RowWalker:
         if not (self.requests.entries and role.is_live and task.next_offsets) or role.drain_request:
             return None
         return next_request(task, self.requests.entries)
+
+    def _walk(self, task: Task, is_over: IsOver) -> bool:
+        if task.walks.pending[0].migration and not self._has_passed("code", self._is_code_current):
+            return False
+        with self._steps.calling(task):
+            task.walks.advance(is_over)
+        return True
+
+    def _is_code_current(self) -> bool:
+        """The sinks and standbys of a worker with the old code would misread migrated rows."""
+        links = self._links
+        if has_other_code(links.topics.topology, links.quick_admin.positions(links.app)):
+            log.info(
+                "%s: a migration waits until all tasks run the new code", links.app, extra=RARELY
+            )
+            return False
+        return True
 
     def _resync(self, task: Task, is_over: IsOver) -> bool:
         request, links = self._request_of(task), self._links

@@ -161,7 +161,9 @@ class Session:
             pulse,
             options.counters,
         )
-        check = StateCheck(around, topics.find_definition, topics.cluster_id, settings.option)
+        check = StateCheck(
+            around, topics.find_definition, topics.cluster_id, settings.option, topics.definition
+        )
         tasks = self.tasks = TaskSet(
             around, options.open_store, restorer, check, reads_from_start=settings.reads_from_start
         )
@@ -224,7 +226,8 @@ def _connect(
     topics = AppTopics(
         admin, matches.start(), partitions=app.partitions, is_live=guard.role.is_live
     )
-    is_transactional = app.processing != "at_least_once"
+    # Without a transaction, a crash would let a migration convert some rows twice.
+    is_transactional = app.processing != "at_least_once" or topics.may_migrate
     output = transport.open_output(
         topics.topology.app, is_transactional=is_transactional, stop=stop
     )

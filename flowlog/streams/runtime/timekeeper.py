@@ -44,7 +44,7 @@ class Timekeeper:
         return any(task.progress.marks.is_waking for task in self._tasks.running.values())
 
     def free_tasks(self) -> list[Task]:
-        """The running tasks, except those that must wait for their readers.
+        """The running tasks, except those that must wait for their readers, or walk over their rows.
 
         Writers of a repartition topic should not get too far ahead of each other, and one that was
         idle first commits a mark.
@@ -56,7 +56,8 @@ class Timekeeper:
             for topic in task.inputs.crowded()
             for writer in task.progress.upstream.writers_ahead(topic)
         }
-        return [t for t in tasks if t.id not in ahead and not t.progress.marks.is_waking]
+        free = (task for task in tasks if not task.walks.holds_input)
+        return [t for t in free if t.id not in ahead and not t.progress.marks.is_waking]
 
     def maybe_tick(self, now_s: float, commit_interval_s: float) -> None:
         """Called before the worker decides whether to commit."""
@@ -71,7 +72,10 @@ class Timekeeper:
             return
         self._next_check_s = now_s + TIMING.check_s
         guard, running = self._links.guard, self._tasks.running
-        tasks = [task for task in running.values() if not task.calls.is_waiting]
+        for task in running.values():
+            if task.walks.holds_input:
+                task.progress.note_alive()
+        tasks = [t for t in running.values() if not (t.calls.is_waiting or t.walks.holds_input)]
         is_restoring = bool(self._tasks.restoring_jobs()) or len(tasks) < len(running)
         if not guard.drain_request:  # Then idle tasks leave their input unread.
             self._idle_writers.maybe_check(running, now_s)

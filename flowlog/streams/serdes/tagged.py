@@ -71,10 +71,11 @@ class Tagged:
             self.encode,
             self.decode,
             "json",
-            schema_type=self._data_type,
+            schema_type=self.data_type,
         )
 
-    def _data_type(self) -> DataType:
+    def data_type(self) -> DataType:
+        """The union of all classes that it reads, each with its tag."""
         return union_of(
             replace(one.data_type(), tag=(TAG, tag.decode())) for tag, one in self._by_tag.items()
         )

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from flowlog.streams.formats import FORMAT, UNNUMBERED, check_format
+from flowlog.streams.formats import FORMAT, UNNUMBERED, WALKING_FORMAT, check_format
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 from .first_format import decode_first_commit
@@ -52,6 +52,19 @@ class RowCursor(msgspec.Struct, frozen=True, array_like=True):
 
     head: bytes = b""
     count: int = 0
+
+
+class RowWalk(msgspec.Struct, frozen=True, array_like=True):
+    """A walk over a table's rows that a task owes; see `tasks.walks`.
+
+    migration: the id of the first migration that the rows need; or else
+    targets: the `target_name`s of the steps that get the rows.
+    """
+
+    table: str
+    migration: str = ""
+    targets: tuple[str, ...] = ()
+    cursor: RowCursor = RowCursor()
 
 
 class ResyncStep(IntEnum):
@@ -100,6 +113,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
     is_idle: it has had no input for a while, so downstream tasks do not wait for it.
+    walks: those that are not complete.
+    migrations: the `migrations_id` of the code that committed it.
     format: the one that it was read in. No task may start from format 1; see `control/upgrade`.
     """
 
@@ -128,10 +143,14 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
+    walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
+    migrations: str = msgspec.field(default="", name="mg")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
     def has_filled(self, target: str) -> bool:
         """Whether the task has this table or writes this repartition topic, and owes it no backfill."""
+        if target in self.sent and (self.walks or self.backfills):
+            return False  # The rows of a table may still go there.
         is_known = target in self.stores or target in self.sent
         return is_known and not any(target in one.targets for one in self.backfills)
 
@@ -174,7 +193,8 @@ class _InlineDefinition(msgspec.Struct):
 def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
-    return f'{{"flowlog":{FORMAT}{"" if rest == "}" else ","}{rest}'
+    number = WALKING_FORMAT if position.walks or position.migrations else FORMAT
+    return f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
 
 
 def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosition | None:
@@ -189,7 +209,11 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
         stores = tuple(first.changelog_ends)
         return TaskPosition(first.stream_time_ms, stores=stores, owner=first.owner, format=1)
     try:
-        check_format(msgspec.json.decode(metadata, type=_Numbered).format, "the app's last commit")
+        check_format(
+            msgspec.json.decode(metadata, type=_Numbered).format,
+            "the app's last commit",
+            WALKING_FORMAT,
+        )
         position = msgspec.json.decode(metadata, type=TaskPosition)
         if not position.definition:
             inline = msgspec.json.decode(metadata, type=_InlineDefinition)

@@ -6,13 +6,13 @@ tasks have become one, or a topic is read again that the versions in between did
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from flowlog.streams.topology.topology import SubTopology
 
-from .positions import NO_RESYNC, TaskPosition
+from .positions import NO_RESYNC, RowWalk, TaskPosition
 
 
 def start_position(
@@ -43,6 +43,7 @@ def start_position(
         own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
         command_senders=tuple({name for one in oldest_first for name in one.command_senders}),
         jumps=(),
+        walks=_walks(oldest_first),
         resync=min((one.resync for one in oldest_first if one.resync.number), default=NO_RESYNC),
     )
 
@@ -57,6 +58,13 @@ def steps_moved_ahead(
         for name in _timed_stores(sub_topology).intersection(one.stores):
             own_ms[name] = max(one.stream_time_ms, own_ms.get(name, -1))
     return {name: time_ms - ms for name, ms in own_ms.items() if 0 <= ms < time_ms}
+
+
+def _walks(oldest_first: Sequence[TaskPosition]) -> tuple[RowWalk, ...]:
+    """Each table's, as of the last commit that has the table. Migrations come first."""
+    last = {name: one for one in oldest_first for name in one.stores}
+    walks = (walk for one in oldest_first for walk in one.walks if last.get(walk.table) is one)
+    return tuple(sorted(walks, key=lambda walk: not walk.migration))
 
 
 def _timed_stores(sub_topology: SubTopology) -> set[str]:

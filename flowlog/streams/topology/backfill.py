@@ -15,7 +15,7 @@ from typing import Any
 from flowlog.streams.errors import TopologyError
 
 from .fuse import Fuser
-from .nodes import DeciderNode, FoldNode, MapNode, Node, SourceNode, StoreNode
+from .nodes import DeciderNode, ForeignKeyJoinNode, MapNode, Node, SourceNode, StoreNode
 from .rekeying import leads_to_state
 from .segment import Segment
 from .topics import Topic, TopicPattern
@@ -37,7 +37,7 @@ class Path:
 
 def backfills(node: Node) -> bool:
     """Whether it is a table with `backfill=True`."""
-    return isinstance(node, FoldNode) and node.backfill
+    return isinstance(node, StoreNode) and node.backfill
 
 
 def is_backfilled(node: Node) -> bool:
@@ -111,13 +111,40 @@ def check_backfills(topology: Topology) -> None:
     """Raises TopologyError for a table that a backfill would not get right."""
     written = {one.node for part in topology.sub_topologies for one in part.writes}
     for sub_topology, table in topology.stores():
-        if backfills(table) and (reason := next(_obstacles(sub_topology, table, written), None)):
+        obstacles = (
+            _row_obstacles(topology, sub_topology, table)
+            if _starts_from_rows(table)
+            else _obstacles(sub_topology, table, written)
+        )
+        if backfills(table) and (reason := next(obstacles, None)):
             raise TopologyError(
                 f"{table.name} cannot be backfilled: {reason}",
                 code="CANNOT_BACKFILL",
                 hint="leave out backfill=True; to compute it from the first record, raise the app's"
                 " version= and run flowlog app rebuild",
             )
+
+
+def _starts_from_rows(table: StoreNode) -> bool:
+    """Whether its backfill is a walk over the rows of other tables; see `row_paths`."""
+    return bool(table.derived_from) or isinstance(table, ForeignKeyJoinNode)
+
+
+def _row_obstacles(
+    topology: Topology, sub_topology: SubTopology, table: StoreNode
+) -> Iterator[str]:
+    if table.window is not None:
+        yield "the time of its earlier windows has passed"
+    for parent in table.tables_of_rows:
+        if parent.schedule is not None:
+            yield f"emit=fl.every() of {parent.name} holds back rows, which it would get twice"
+    targets = {one.topic.name: targets_of(sub_topology, one) for one in sub_topology.sources}
+    inputs = [one.topic.name for one in sub_topology.sources if not one.is_repartition]
+    for topic in (topic for topic, names in targets.items() if table.name in names):
+        if topology.is_in_loop(topic):
+            yield "its rows come back to the task that they come from"
+        if others := [name for one in inputs for name in targets[one]]:
+            yield f"{others[0]} in the same task has backfill=True too"
 
 
 def _obstacles(

@@ -16,6 +16,8 @@ from .topics import Topic
 if TYPE_CHECKING:
     from flowlog.streams.connectors.protocols import Sink, SinkInfo, Source, SourceInfo
 
+    from .nodes import StoreNode
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeclaredSource:
@@ -60,6 +62,7 @@ class DeclaredSink:
     on_error: OnError
     is_table: bool
     owns_topic: bool
+    table: StoreNode | None = None
 
     @property
     def info(self) -> SinkInfo:

@@ -47,12 +47,14 @@ from .nodes import (
     OperatorNode,
     SinkNode,
     SourceNode,
+    StoreNode,
     SubscribeNode,
     TableKeyNode,
     TableSourceNode,
 )
 from .rekeying import grace_behind_ms, has_state, leads_to_state
 from .segment import UNREAD, Gate, InputNames, Segment
+from .sink_rows import migrated_headers
 from .table_rows import regrouper, subscriber
 from .topics import Topic
 
@@ -289,7 +291,7 @@ class Fuser(CodeWriter):
         match child:
             case SinkNode():
                 self._step = _answers_for(child)
-                self._sink(child.topic, cursor)
+                self._sink(child.topic, self._with_migration(child, cursor))
             case KeyNode():
                 self._rekey(child, cursor)
             case TableKeyNode():
@@ -578,6 +580,13 @@ class Fuser(CodeWriter):
             self._close()
         for join in table.as_of_joins:
             self._line(f"{self._stage(join, RIGHT)}((key, raw, time, message, stream_time))")
+
+    def _with_migration(self, sink: SinkNode, cursor: Cursor) -> Cursor:
+        """Tell a table's sink which type a row has."""
+        table = sink.parents[0]
+        if not (sink.feeds_table_sink and isinstance(table, StoreNode) and migrated_headers(table)):
+            return cursor
+        return replace(cursor, headers=self._constant("migrated", migrated_headers(table)))
 
     def _sink(self, topic: Topic[Any, Any], cursor: Cursor) -> None:
         append = self._append_to(topic)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from copy import copy
+from zlib import crc32
 
 from flowlog.streams.windows.emit import ON_UPDATE
 
 from .fuse import Fuser
 from .nodes import FoldNode, Node, StoreNode
 from .segment import Segment
-from .topology import SubTopology
+from .topology import SubTopology, Topology
 
 
 def output_topics(table: StoreNode) -> tuple[str, ...]:
@@ -29,3 +30,50 @@ def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[
     repartitions = {one.node: one.topic for one in sub_topology.writes}
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
     return Fuser(name, repartitions, has_marks=has_marks).fuse_updates(own)
+
+
+def target_name(step: Node) -> str:
+    """What a commit calls a child of a table. A topic and a step may have the same name."""
+    return f">{step.name}" if step.written_topic else step.name
+
+
+def stores_behind(step: Node) -> list[StoreNode]:
+    """The stores that a child of a table keeps in line with that table's rows."""
+    found = [step] if isinstance(step, StoreNode) else step.children
+    table = step.parents[0]
+    return [one for one in found if isinstance(one, StoreNode) and table in one.derived_from]
+
+
+def following_steps(table: StoreNode) -> list[Node]:
+    """The children of a table that may get a row twice, and so get all rows after a migration."""
+    if table.emits_results:
+        return []
+    steps = (one for one in table.children if not one.carries_rows)
+    return [one for one in steps if one.written_topic or stores_behind(one)]
+
+
+def following_tables(table: StoreNode) -> list[StoreNode]:
+    """The stores in its task that are computed from its rows, however indirectly."""
+    direct = [one for step in following_steps(table) for one in stores_behind(step)]
+    return [*direct, *(one for store in direct for one in following_tables(store))]
+
+
+def backfilled_steps(table: StoreNode) -> list[Node]:
+    """The children of a table that begin with its existing rows."""
+    return [
+        one
+        for one in table.children
+        if (one.written_topic and one.name in table.backfilled_outputs)
+        or any(store.backfill for store in stores_behind(one))
+    ]
+
+
+def has_walks(sub_topology: SubTopology) -> bool:
+    """Whether its code may make a task walk over stored rows at its start."""
+    return any(node.migrations or backfilled_steps(node) for node in sub_topology.stores)
+
+
+def migrations_id(topology: Topology) -> str:
+    """It stands for the last migration of each table; "" if the app has none."""
+    last = sorted((n.name, n.migrations[-1].id) for _, n in topology.stores() if n.migrations)
+    return f"{crc32(repr(last).encode()):x}" if last else ""

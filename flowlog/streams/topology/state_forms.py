@@ -15,17 +15,19 @@ _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
 """Key types stored as text; each is a subset of the next."""
 
 
-def state_form(node: StoreNode) -> str:
-    """The key, value and window types and the fields of a stored state; "" for other nodes."""
+def state_form(node: StoreNode, serde: Serde[Any] | None = None) -> str:
+    """The key, value and window types and the fields of a stored state; "" for other nodes.
+
+    `serde`: of an earlier type of the state.
+    """
     if not isinstance(node, UserStateNode) or not node.has_state_type:
         return ""
-    value = _kind(node.state_serde)
+    serde = serde or node.state_serde
+    value = _kind(serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
     window = window_text(node.window)
-    fields = (
-        ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
-    )
+    fields = ",".join(sorted(field_names(serde.type))) if value in ("json", "agg") else ""
     return f"{_kind(node.state_key_serde)} {value} {window} {fields}".rstrip()
 
 
@@ -44,6 +46,11 @@ def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
     if subtracts and added and _fields(before):
         return f"field {min(added)} is new"
     return ""
+
+
+def have_same_values(before: str, now: str) -> bool:
+    """Whether two forms have the same kind of values, with the same names of fields."""
+    return before.split()[1:2] == now.split()[1:2] and _fields(before) == _fields(now)
 
 
 def window_of_form(form: str) -> str:

@@ -32,13 +32,19 @@ def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
     return {name: found for name, found in facts.items() if found}
 
 
-def code_checksums(sub_topology: SubTopology) -> dict[str, str]:
-    """By store, a checksum of its output topics, and of its steps back to the previous stores."""
+def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
+    """By store, checksums of its steps back to the previous stores.
+
+    The first includes its output topics, as the only checksum of 02b56778 does. The others leave out one
+    topic or all, so that the same steps with other outputs have a checksum in common.
+    """
     checksums = {}
     for node in sub_topology.stores:
-        sinks = [child.topic.name for child in node.children if isinstance(child, SinkNode)]
-        text = repr((sorted(sinks), list(_definition(node))))
-        checksums[node.name] = f"{sys.version_info.minor}:{crc32(text.encode()):x}"
+        sinks = sorted(child.topic.name for child in node.children if isinstance(child, SinkNode))
+        steps = list(_definition(node))
+        choices = [sinks, *([one for one in sinks if one != other] for other in sinks), []]
+        texts = dict.fromkeys(repr((topics, steps)).encode() for topics in choices)
+        checksums[node.name] = [f"{sys.version_info.minor}:{crc32(text):x}" for text in texts]
     return checksums
 
 

@@ -417,7 +417,7 @@ def shop(change: str = "") -> fl.App:
     [
         ("", ""),
         ("key", "counts has changed"),
-        ("to", "counts has changed"),
+        ("to", "counts has a new output"),
         ("filter", "many has changed"),
         ("inner", "paid is new"),
         ("left", "JOIN_ADDED"),

@@ -27,6 +27,7 @@ from flowlog.streams.control.creating import ids_of
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled, Work
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
 
 from .bad_rows import NOT_THE_ROW, set_aside
 from .turn import POLL_S, Turn
@@ -122,6 +123,7 @@ class _SinkFeeder:
         self._turn, self._admin = turn, turn.admin
         self._member, self._partitions = turn.seat.member, turn.seat.partitions
         self._output = output
+        self._decode_migrated = sink_decoder(sink.table)
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
         self._stored: dict[int, int] = {}
         self._keeps_offsets = False
@@ -218,6 +220,7 @@ class _SinkFeeder:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
         topic, limit = self._sink.topic, self._sink.info.batch_records
         decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
+        migrate = self._decode_migrated
         has_ts = topic.timestamp_of is not None
         rows: list[SinkRow] = []
         begin = 0
@@ -225,7 +228,8 @@ class _SinkFeeder:
             key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
             try:
                 key = None if key is None else decode_key(key)
-                value = None if value is None else decode(value)
+                if value is not None:
+                    value = migrate(value, message.headers() or ()) if migrate else decode(value)
                 if has_ts:
                     time_ms = self._sink.time_of(value, time_ms)
             except NOT_THE_ROW:
@@ -235,7 +239,7 @@ class _SinkFeeder:
                 self._set_aside(partition, message, error)
                 rows, begin = [], at + 1
                 continue
-            headers = message.headers() or ()
+            headers = () if migrate else message.headers() or ()
             rows.append(SinkRow(key, value, time_ms, message.offset(), headers))
             if len(rows) >= limit:
                 self._write_rows(partition, rows, messages[begin : at + 1])
@@ -259,6 +263,9 @@ class _SinkFeeder:
         self._write_rows(partition, rows[half:], messages[half:])
 
     def _set_aside(self, partition: int, message: Any, error: Exception) -> None:
+        if isinstance(error, SupersededRowError):
+            self._store(partition, [], message.offset() + 1)
+            return
         place = f"{self._sink.topic.name}-{partition}@{message.offset()}"
         if message.key() is not None:
             place += f", key {message.key().decode(errors='replace')[:100]!r}"

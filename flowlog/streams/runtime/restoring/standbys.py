@@ -21,6 +21,7 @@ from flowlog.assignors.spec import Assignor, GroupSpec, MemberSpec, TopicSpec
 from flowlog.assignors.standby_assignment import inheritance
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.state_changes import is_migrating
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import (
     Admin,
@@ -85,6 +86,8 @@ class _Standby:
     next_offset: int
     end_offset: int = 0
     is_complete: bool = False
+    migrated_offset: int = 0
+    """From this offset on, it has all rows of the last migration."""
 
 
 class Standbys:
@@ -115,6 +118,8 @@ class Standbys:
         self._standbys: dict[tuple[str, int], _Standby] = {}
         self._by_changelog: dict[TopicPart, tuple[str, int]] = {}
         self._is_closed = False
+        self._is_migrating = False
+        """Whether stores may hold rows of an earlier type. No standby answers queries then."""
         self._background: Background | None = None
 
     def start(self) -> None:
@@ -149,7 +154,9 @@ class Standbys:
         reading it raises a store error.
         """
         standby = self._standbys.get((table, partition))
-        if standby is None or not standby.is_complete:
+        if standby is None or self._is_migrating or not standby.is_complete:
+            return None
+        if standby.next_offset < standby.migrated_offset:
             return None
         return standby.store, max(0, standby.end_offset - standby.next_offset)
 
@@ -190,6 +197,7 @@ class Standbys:
         me = self._member_id()
         try:
             positions = self._admin.positions(self._topology.app)
+            self._follow_migration(is_running=is_migrating(self._topology, positions))
         except FlowlogError as error:
             log.debug("cannot read the group's committed offsets: %s", error)
             return
@@ -226,6 +234,13 @@ class Standbys:
             }
             if set(self._by_changelog) != before:
                 self._assign(reader)
+
+    def _follow_migration(self, *, is_running: bool) -> None:
+        if self._is_migrating and not is_running and (keys := dict(self._by_changelog)):
+            for part, end in self._admin.end_offsets([Partition(*one) for one in keys]).items():
+                if standby := self._standbys.get(keys[part.topic, part.number]):
+                    standby.migrated_offset = end
+        self._is_migrating = is_running
 
     def _open(self, node: StoreNode, partition: int) -> None:
         try:

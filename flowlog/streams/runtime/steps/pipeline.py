@@ -74,6 +74,10 @@ class Pipeline:
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._written_changelogs: set[str] = set()
+        self.is_migrating = False
+        """While it is, no operator runs: it could not read its store."""
+        self.migrated: dict[str, Flushed] = {}
+        """By store, the rows that the next commit replaces."""
         self._flushed: dict[str, Flushed] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
@@ -136,6 +140,10 @@ class Pipeline:
     ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment for dead letters or stored rows, which no look-ahead has seen."""
         return self._bind(segment, step, time_arguments, topic, looks_ahead=False)
+
+    def set_follower(self, node: Node, run: Callable[[Sequence[Any]], None]) -> None:
+        """Replace the code that gets what a stage emits."""
+        self._followers[node] = run
 
     # Work
 
@@ -222,6 +230,10 @@ class Pipeline:
 
         Returns False if it has to wait for async calls; call it again then.
         """
+        if self.is_migrating:
+            while self.migrated:
+                self._add_flushed(*self.migrated.popitem(), inputs)
+            return True
         first, self._flush_at = self._flush_at or 0, None
         for at, stage in enumerate(self._in_order[first:], first):
             stage.process(self.stream_time_ms)
@@ -229,12 +241,11 @@ class Pipeline:
                 self._flush_at = at
                 return False
             if isinstance(stage, OperatorStage):
-                self._flush_stage(stage, inputs)
+                self._add_flushed(stage.node.name, stage.flush(self.stream_time_ms), inputs)
         return True
 
-    def _flush_stage(self, stage: OperatorStage, inputs: InputsRead) -> None:
-        name = stage.node.name
-        flushed = self._flushed[name] = stage.flush(self.stream_time_ms)
+    def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead) -> None:
+        self._flushed[name] = flushed
         if flushed.changelog:
             self._written_changelogs.add(name)
             flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
@@ -251,7 +262,8 @@ class Pipeline:
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
-            stage.written(self._around.memory)
+            if not self.is_migrating:
+                stage.written(self._around.memory)
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()

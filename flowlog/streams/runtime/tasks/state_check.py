@@ -8,22 +8,30 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from msgspec import structs
 
 from flowlog.client.errors import ClientError
 from flowlog.client.topics import ids_differ, known_id
+from flowlog.streams.control.state_changes import due_walks, resumed_walk
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
-from flowlog.streams.refusals import offsets_moved, replaced
+from flowlog.streams.refusals import (
+    cannot_backfill,
+    offsets_moved,
+    replaced,
+    state_type_changed,
+    unfinished_walk,
+    unknown_migration,
+)
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
-from flowlog.streams.stored.positions import TaskPosition, decode_position, last_definition
-from flowlog.streams.topology.definition import Definition
+from flowlog.streams.stored.positions import RowWalk, TaskPosition, decode_position, last_definition
+from flowlog.streams.topology.definition import Definition, StoreDefinition, state_change
 from flowlog.streams.topology.names import placement_topic
 from flowlog.streams.topology.nodes import (
     StoreNode,
@@ -49,7 +57,8 @@ class Start:
     position: None where the last commit is not by this app.
     moved: topics whose offsets the app did not commit itself, or that have none.
     tables: by topic, those that the app had when it last committed its offset.
-    forms: by store, the `state_form` that it was last committed with, where that is known.
+    definition: what its stores were last committed with, where that is known.
+    walks: those that it has begun, and those that are due.
     """
 
     stores: dict[str, Store]
@@ -58,7 +67,8 @@ class Start:
     position: TaskPosition | None
     moved: frozenset[str]
     tables: Mapping[str, Collection[str]]
-    forms: Mapping[str, str] = field(default_factory=dict)
+    definition: Definition = field(default_factory=Definition)
+    walks: tuple[RowWalk, ...] = ()
 
     def has_skipped(self, table: str, read: Collection[str]) -> bool:
         """Whether a version without this table has run since it read these topics."""
@@ -77,12 +87,14 @@ class StateCheck:
         find_definition: Callable[[str], Definition | None],
         cluster_id: str,
         cluster_option: str,
+        definition: Definition,
     ) -> None:
         """See `AppTopics`, and `ClientSettings.option`."""
         self._topology, self._topic_ids = around.topology, around.topic_ids
         self._cluster_id, self._wall_clock = cluster_id, around.wall_clock
         self._cluster_option = cluster_option
         self._find_definition = find_definition
+        self._definition = definition
 
     def positions(self, parts: Sequence[Committed]) -> dict[str, TaskPosition]:
         """The committed positions, by topic.
@@ -113,10 +125,44 @@ class StateCheck:
                 positions[part.topic] = position
         return positions
 
-    def forms(self, positions: Iterable[TaskPosition]) -> dict[str, str]:
-        """See `Start.forms`. Raises ClientError if the definition log cannot be read."""
-        definition, _ = last_definition(positions, self._find_definition)
-        return {name: store.form for name, store in definition.stores.items()}
+    def definition_of(self, positions: Iterable[TaskPosition]) -> Definition:
+        """See `Start.definition`. Raises ClientError if the definition log cannot be read."""
+        return last_definition(positions, self._find_definition)[0]
+
+    def with_walks(self, task_id: TaskId, start: Start) -> Start:
+        """Add the walks that the code makes due. Call it when the stores are restored.
+
+        Raises:
+            StateError: the code does not fit the task's migrations, or its rows.
+        """
+        sub_topology, now = self._topology.sub_topologies[task_id.sub_topology], self._definition
+        last, before = start.position or TaskPosition(), start.definition
+        for node in sub_topology.stores:
+            self._check_migrated(node, before.stores.get(node.name), start.stores[node.name])
+        begun = [found for one in last.walks if (found := resumed_walk(one, before, now))]
+        due = due_walks(sub_topology, before, now, last)
+        due = [one for one in due if _has_rows(start.stores[one.table])]
+        if len(begun) < len(last.walks) or (begun and any(one.migration for one in due)):
+            raise unfinished_walk(last.walks[0].table)
+        for node in sub_topology.stores:
+            is_new = node.backfill and node.follows_rows and node.name not in last.stores
+            if start.position and is_new and _has_rows(start.stores[node.name]):
+                changelog = self._topology.changelog_of(node)
+                raise cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
+        return replace(start, walks=(*begun, *due))
+
+    def _check_migrated(self, node: StoreNode, old: StoreDefinition | None, store: Store) -> None:
+        """A worker with other migrations may have had the task since this worker's start checks."""
+        new = self._definition.stores[node.name]
+        if old is None:
+            if new.migrations and _has_rows(store):
+                raise unknown_migration(node.name)
+        elif old.retired != new.retired:
+            is_skipped = old.type_id in new.retired and old.type_id not in new.migrations
+            if is_skipped:
+                raise unfinished_walk(node.name)
+            if change := state_change(old, new):
+                raise state_type_changed(self._topology.app, node.name, change, can_migrate=False)
 
     def claim(self, node: StoreNode, store: Store, partition: int) -> None:
         """Tie a store to its changelog; clear it if its state came from another one."""
@@ -173,10 +219,13 @@ class StateCheck:
                 )
             if node.events_topic:
                 self._check_replay(node, start)
-            if isinstance(node, UserStateNode):
+            is_old = any(one.migration and one.table == node.name for one in start.walks)
+            if isinstance(node, UserStateNode) and not is_old:
                 self._check_type(node, store)
             if node.has_user_keys:
-                self._check_keys(node, store, start.forms.get(node.name, ""))
+                self._check_keys(
+                    node, store, start.definition.stores.get(node.name, StoreDefinition()).form
+                )
 
     def _check_replay(self, node: StoreNode, start: Start) -> None:
         """An aggregate without state has to read all its events."""
@@ -268,3 +317,7 @@ class StateCheck:
                 hint="recompute the app's tables",
                 try_command=f"flowlog app reset {self._topology.app}{self._cluster_option}",
             )
+
+
+def _has_rows(store: Store) -> bool:
+    return next(iter(store.scan(b"", None)), None) is not None

@@ -33,6 +33,7 @@ from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .replayer import Replayer
 from .time_checks import TimeChecks
+from .walks import RowWalks
 from .wall_timers import WallTimers
 
 ALL: Final = 2**31
@@ -113,6 +114,7 @@ class Task:
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
         self.backfills = Backfills(self, around, position, self._time_arguments)
+        self.walks = RowWalks(self, position.walks)
         self._replayer = Replayer(
             topology, around.partition_counts, self.pipeline, self._time_arguments
         )
@@ -134,7 +136,11 @@ class Task:
 
     def serves(self, table: str) -> bool:
         """Whether one of its tables can be queried."""
-        return self.is_loaded and table not in self.backfills.incomplete
+        return (
+            self.is_loaded
+            and table not in self.backfills.incomplete
+            and table not in self.walks.incomplete
+        )
 
     # Work
 
@@ -256,6 +262,7 @@ class Task:
             is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,
             member=member,
             resync=self.resync,
+            walks=tuple(self.walks.pending),
         )
         return self._stamp.apply(position)
 
@@ -265,6 +272,7 @@ class Task:
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = self.position()
         self.backfills.written()
+        self.walks.written()
         self._stamp.number += 1
         self._is_dirty = self.progress.needs_commit = False
         self.is_loaded = self.is_loaded or not self.inputs.is_loading

@@ -217,6 +217,7 @@ class TaskSet:
                     task.committed_position,
                     moved=frozenset(),
                     tables={},
+                    walks=task.committed_position.walks,
                 ),
             )
 
@@ -254,17 +255,20 @@ class TaskSet:
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
         """Resume or create a task, or return the restore job that must run first."""
         offsets = {part.topic: part.offset for part in parts if part.offset >= 0}
+        positions = self._check.positions(parts)
         suspended = self._suspended.pop(task_id, None)
         if suspended is not None:
-            if suspended.committed_offsets == offsets:
+            # A walk over stored rows commits without moving the offsets.
+            number = suspended.committed_position.commit_number
+            is_latest = all(one.commit_number <= number for one in positions.values())
+            if is_latest and suspended.committed_offsets == offsets:
                 self.running[task_id] = suspended
                 suspended.announce()  # Else nobody could end its transaction if this worker dies.
                 return None
             suspended.close()
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]
-        positions = self._check.positions(parts)
         position = start_position(sub_topology, positions)
-        forms = self._check.forms(positions.values()) if sub_topology.stores else {}
+        definition = self._check.definition_of(positions.values() if sub_topology.stores else ())
         stores = {
             node.name: self.take_copy(node, task_id.partition)
             or self.open_store(node, task_id.partition)
@@ -279,7 +283,7 @@ class TaskSet:
             position,
             moved=frozenset(topics) - positions.keys(),
             tables={topic: one.stores for topic, one in positions.items()},
-            forms=forms,
+            definition=definition,
         )
         if not stores:
             self._run(task_id, start)
@@ -305,6 +309,7 @@ class TaskSet:
 
     def _run(self, task_id: TaskId, start: Start) -> Task:
         """Check that offsets and state belong together, and run the task."""
+        start = self._check.with_walks(task_id, start)
         self._check.check(task_id, start)
         if self._reads_from_start:  # so that a first commit can publish the task's owner
             for topic in start.topics:
@@ -318,7 +323,9 @@ class TaskSet:
             times = [store.position().stream_time_ms for store in start.stores.values()]
             position = TaskPosition(max(times, default=-1))
         unread = [topic for topic in start.moved if not start.offsets.get(topic)]
-        position = structs.replace(position, loading=(*position.loading, *unread))
+        position = structs.replace(
+            position, loading=(*position.loading, *unread), walks=start.walks
+        )
         task = Task(
             self._around,
             self._topology.sub_topologies[task_id.sub_topology],

@@ -25,6 +25,7 @@ from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, prefix_end
+from flowlog.streams.topology.migrations import StateMigration, chained
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import SPAN_BYTES, SUFFIX_BYTES
 from flowlog.streams.windows.kinds import SessionWindow, SpanWindow, WindowKind
@@ -346,11 +347,18 @@ class StoreNode(OperatorNode):
 
     state_key_serde: of the keys in the store, where `key_serde` may be windowed.
     ttl_ms: keys expire after this long without a change; None: never.
+    backfill: if it is added to an app that has run, it first gets the earlier records or rows.
+    backfilled_outputs: the topics that first get its existing rows.
+    keeps_rows: its rows are those of the table that it is derived from, unchanged.
     """
 
     state_key_serde: Serde[Any]
     state_serde: Serde[Any]
     ttl_ms: int | None = None
+    backfill: bool = False
+    backfilled_outputs: set[str] = field(default_factory=set)
+    keeps_rows: bool = False
+    own_migrations: list[StateMigration] = field(default_factory=list)
 
     has_store = True
     has_user_keys = False
@@ -371,6 +379,17 @@ class StoreNode(OperatorNode):
     def result_serde(self) -> Serde[Any]:
         """The serde of the values that readers see, which may be derived from the state."""
         return self.state_serde
+
+    @property
+    def can_migrate(self) -> bool:
+        """Whether it takes `@table.migrate`."""
+        has_own_type = self.state_serde.format != "agg" and not self.keeps_rows
+        return self.has_user_keys and self.is_table and has_own_type
+
+    @property
+    def migrations(self) -> list[StateMigration]:
+        """What leads from the earlier types of its rows to the current one, oldest first."""
+        return self.derived_from[0].migrations if self.keeps_rows else self.own_migrations
 
     def result_of(self, state: bytes) -> bytes:
         """Convert a stored state to the encoded value that readers see."""
@@ -495,7 +514,9 @@ class UserStateNode(StoreNode):
         return True
 
     def check(self) -> None:
-        """Check for a forgotten annotation: a dataclass then has an attribute that is never stored."""
+        """Order the migrations, and look for an attribute that lacks its annotation."""
+        if self.own_migrations:
+            self.own_migrations = chained(self.name, self.own_migrations, self.state_serde)
         if is_dataclass(self.state_serde.type):
             annotated = self.state_serde.type.__dataclass_fields__
             for name, value in vars(self.state_serde.type).items():
@@ -514,7 +535,7 @@ class UserStateNode(StoreNode):
     def stored_serde(self, app: str) -> Serde[Any]:
         """The serde for stored states, which an older version may have written."""
         checked = with_round_trips(self.state_serde, "state", self.name, keeps_shapes=True)
-        decode = checked.decode
+        decode, migrate = checked.decode, "add a migration, " if self.can_migrate else ""
 
         def decode_stored(state: bytes) -> Any:
             try:
@@ -524,7 +545,7 @@ class UserStateNode(StoreNode):
                     f"table {self.name} holds a state that is not of type"
                     f" {type_name(self.state_serde.type)}: {error}",
                     code="STATE_TYPE_CHANGED",
-                    hint="make the new type accept the old values, or recompute the tables",
+                    hint=f"make the new type accept the old values, {migrate}or recompute the tables",
                     try_command=f"flowlog app reset {app}",
                 ) from error
 

@@ -47,7 +47,6 @@ class FoldNode(UserStateNode):
 
     merge: the user's function that merges two states; sessions need it.
     folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
-    backfill: if it is added to an app that has run, it first gets the earlier records.
     """
 
     input_value_serde: Serde[Any] | None
@@ -60,7 +59,6 @@ class FoldNode(UserStateNode):
     folds_rows: bool = False
     undo: Callable[..., Any] | None = None
     undo_takes_context: bool = False
-    backfill: bool = False
 
     keyless_advice = "set a key in the producer, or fold by something else, with by="
     reuses_results = True

@@ -149,6 +149,8 @@ class SinkNode(Node):
     topic: Topic[Any, Any]
 
     kind = "sink"
+    feeds_table_sink = False
+    """Whether only a table's sink reads the topic, and so the app may add headers of its own."""
 
     @property
     def written_topic(self) -> Topic[Any, Any]:

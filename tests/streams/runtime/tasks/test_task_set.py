@@ -23,7 +23,7 @@ from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.definition import Definition, StoreDefinition
+from flowlog.streams.topology.definition import Definition, StoreDefinition, define
 from flowlog.streams.topology.topology import TaskId
 from flowlog.streams.transports.memory.log import Message
 
@@ -75,7 +75,7 @@ def tasks_of(
     shared = SystemClock().now_ms, memory or StateMemory(), Pulse(), Counters()
     around = Surroundings(app.topology(), counts, ids, nothing, nothing, *shared)
     definitions = {"text": Definition({"seen": StoreDefinition("str json none")})}
-    check = StateCheck(around, definitions.get, cluster_id, "")
+    check = StateCheck(around, definitions.get, cluster_id, "", define(around.topology, {}))
     return TaskSet(around, lambda name, partition: store or CountedStore(), restorer, check)
 
 

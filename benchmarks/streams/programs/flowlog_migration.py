@@ -1,0 +1,96 @@
+"""The job `restore` before and after a migration; see the package's docstring for the arguments.
+
+It reports `restored` and `migrated`, each with wall and CPU seconds.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from unittest.mock import patch
+
+import flowlog as fl
+from benchmarks.streams.programs.flowlog_program import Event
+from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
+from flowlog.streams.runtime.tasks.walks import RowWalks
+
+_began: dict[str, tuple[float, float]] = {}
+
+
+@dataclass
+class VisitsV1:
+    n: int = 0
+
+
+@dataclass
+class Visits:
+    count: int = 0
+
+
+def build(job: str, source: str, target: str, name: str) -> fl.App:
+    app = fl.App(name)
+    events = app.topic(source, value=Event, ts="at")
+    if job == "restore":
+
+        @app.table(events, name="visits")
+        def before(state: VisitsV1, event: Event) -> VisitsV1:
+            return VisitsV1(state.n + 1)
+
+        return app
+
+    @app.table(events)
+    def visits(state: Visits, event: Event) -> Visits:
+        return Visits(state.count + 1)
+
+    @visits.migrate
+    def _(old: VisitsV1) -> Visits:
+        if "migrated" not in _began:
+            _begin("migrated")
+        return Visits(old.n)
+
+    @app.stream(visits, to=target)
+    def counts(state: Visits) -> int:
+        return state.count
+
+    if job == "migrate-and-write":
+        visits.to(f"{name}-rows")
+    return app
+
+
+def _begin(word: str) -> None:
+    _began.setdefault(word, (time.monotonic(), time.process_time()))
+
+
+def _report(word: str) -> None:
+    wall_s, cpu_s = _began[word]
+    print(word, time.monotonic() - wall_s, time.process_time() - cpu_s, flush=True)
+
+
+def _time_the_worker() -> None:
+    submit, finish, written = Restorer.submit, Restorer._finish, RowWalks.written
+
+    def on_submit(restorer: Restorer, jobs: Sequence[RestoreJob]) -> None:
+        _begin("restored")
+        submit(restorer, jobs)
+
+    def on_finish(restorer: Restorer, job: RestoreJob) -> None:
+        _report("restored")
+        finish(restorer, job)
+
+    def on_written(walks: RowWalks) -> None:
+        if walks.holds_input and not walks.pending:
+            _report("migrated")
+        written(walks)
+
+    patch.multiple(Restorer, submit=on_submit, _finish=on_finish).start()
+    patch.object(RowWalks, "written", on_written).start()
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.WARNING)
+    job, bootstrap, source, target, name, folder = sys.argv[1:]
+    _time_the_worker()
+    build(job, source, target, name).run(bootstrap, state_dir=folder, http=None)

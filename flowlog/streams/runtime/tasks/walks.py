@@ -1,0 +1,144 @@
+"""The walks over stored rows that new code makes a task begin with: migrations, and backfills from a table.
+
+Until they end, the task takes no input and its time stands still, so each row is read exactly once.
+`RowWalker` says when a batch runs.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from flowlog.streams.errors import StateError
+from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_value
+from flowlog.streams.stored.positions import RowWalk
+from flowlog.streams.topology.migrations import migrating_decoder
+from flowlog.streams.topology.nodes import Node, StoreNode, UserStateNode
+from flowlog.streams.topology.row_paths import following_tables, stores_behind, target_name
+from flowlog.streams.windows.keys import (
+    HIDDEN_END,
+    SPAN_BYTES,
+    START_BYTES,
+    WINDOWS_END,
+    changelog_key_of_store,
+    span_changelog_key_of_store,
+)
+from flowlog.streams.windows.kinds import SpanWindow
+
+from .stored_rows import IsOver, RowScan, StoredRows
+
+if TYPE_CHECKING:
+    from .task import Task
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+
+class RowWalks:
+    """Used by the task thread; `incomplete` may be read by others."""
+
+    def __init__(self, task: Task, walks: Sequence[RowWalk]) -> None:
+        self._task = task
+        self._tables = {node.name: node for node in task.sub_topology.stores}
+        known = (one for one in walks if one.table in self._tables)
+        self.pending = [one for one in known if one.migration or self._steps(one)]
+        """The first one is running."""
+        self.holds_input = bool(self.pending)
+        self.incomplete: frozenset[str] = frozenset()
+        """The tables that must not be queried. Like `holds_input`, it is as of the last commit."""
+        self._scan: RowScan | None = None
+        self._emit: Callable[[Sequence[Any]], None] | None = None
+        self.written()
+        for name in {one.table for one in self.pending}:
+            self._mute_waiting_groups(self._tables[name], self.pending)
+
+    def written(self) -> None:
+        """A commit is durable."""
+        if not self.holds_input:
+            return
+        self.holds_input = self._task.progress.is_held = bool(self.pending)
+        tables = [self._tables[one.table] for one in self.pending if one.migration]
+        self._task.pipeline.is_migrating = bool(tables)
+        tables += [
+            x for one in self.pending for step in self._steps(one) for x in stores_behind(step)
+        ]
+        self.incomplete = frozenset(x.name for one in tables for x in (one, *following_tables(one)))
+
+    def advance(self, is_over: IsOver) -> None:
+        """Run one batch. The task must have nothing to commit before, and be committed after.
+
+        Raises:
+            StateError: a migration has failed. No row of the batch has changed.
+            ProcessingError: a step raised and its policy is to stop.
+        """
+        task, walk = self._task, self.pending[0]
+        scan, self._scan = self._scan, None  # After an error, the batch is read again.
+        scan = (self._migrate if walk.migration else self._fill)(walk, scan, is_over)
+        task.progress.needs_commit = True
+        if scan.is_done:
+            done = "migrated" if walk.migration else "passed on"
+            log.info("%s: task %s has %s the rows of %s", task.app, task.id, done, walk.table)
+            del self.pending[0]
+            self._emit = None
+        else:
+            self.pending[0], self._scan = replace(walk, cursor=scan.cursor), scan
+
+    def _migrate(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
+        task, node, flushed = self._task, self._tables[walk.table], Flushed()
+        assert isinstance(node, UserStateNode), node.name
+        first = [one.id for one in node.migrations].index(walk.migration)
+        decode = migrating_decoder(node.name, node.migrations[first:])
+        encode = node.stored_serde(task.app).encode
+        end, head_bytes, changelog_key = _layout(node)
+        scan = scan or RowScan(task.stores[node.name], walk.cursor, end=end)
+        for key, stored in scan.batch(is_over):
+            timestamp_ms, old = unpack_value(stored)
+            try:
+                new = encode(decode(old))
+            except Exception as error:
+                raise StateError(
+                    f"the migration of {node.name} failed at key"
+                    f" {key[head_bytes:].decode(errors='replace')[:100]!r}: {type(error).__name__}: {error}",
+                    code="MIGRATION_FAILED",
+                    hint="no row is lost: correct the function, and start the worker again",
+                ) from error
+            flushed.changes.append((key, stored[:TIMESTAMP_BYTES] + new))
+            flushed.changelog.append((changelog_key(key), new, timestamp_ms))
+        task.pipeline.migrated[node.name] = flushed
+        return scan
+
+    def _fill(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
+        task, node = self._task, self._tables[walk.table]
+        if self._emit is None:
+            self._emit = task.bind_rows(node, self._steps(walk))
+            self._mute_waiting_groups(node, self.pending[1:])
+        rows = StoredRows(node, task.stores[node.name])
+        scan = scan or rows.scan(walk.cursor)
+        due = (one for one in scan.batch(is_over) if not rows.is_held_back(one[0], rows.time_ms))
+        self._emit([rows.update(*one) for one in due])
+        return scan
+
+    def _steps(self, walk: RowWalk) -> list[Node]:
+        return [
+            one for one in self._tables[walk.table].children if target_name(one) in walk.targets
+        ]
+
+    def _mute_waiting_groups(self, table: StoreNode, walks: Sequence[RowWalk]) -> None:
+        """An earlier walk may change the table. A group must not retract rows that it has not had yet."""
+        if not table.emits_old_values:
+            return
+        waiting = (one for one in walks if one.table == table.name and not one.cursor.count)
+        muted = {step for one in waiting for step in self._steps(one) if step.carries_rows}
+        others = [step for step in table.children if step not in muted]
+        self._task.pipeline.set_follower(table, self._task.bind_rows(table, others))
+
+
+def _layout(node: StoreNode) -> tuple[bytes | None, int, Callable[[bytes], bytes]]:
+    """Where a store's states end, how many bytes precede the user's key, and the key in the changelog."""
+    if node.window is None:
+        return None, 0, bytes
+    if isinstance(node.window, SpanWindow):
+        return HIDDEN_END, SPAN_BYTES, span_changelog_key_of_store
+    return WINDOWS_END, START_BYTES, changelog_key_of_store

@@ -1,0 +1,81 @@
+"""The functions under `@table.migrate`, as a chain from the oldest type of a state to its current one.
+
+A type is recognized by its fields: see docs/decisions/0115-migrations.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, is_typeddict
+
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import field_types, type_name
+
+from .type_forms import TypeForm
+
+
+@dataclass(frozen=True)
+class StateMigration:
+    """A function from one type of a state to the next."""
+
+    function: Callable[[Any], Any]
+    old: Serde[Any]
+    new: Serde[Any]
+
+    @cached_property
+    def id(self) -> str:
+        """That of the type that it takes."""
+        return TypeForm.of(self.old).id
+
+
+def chained(
+    table: str, migrations: Sequence[StateMigration], state: Serde[Any]
+) -> list[StateMigration]:
+    """Oldest first. Raises TopologyError unless they lead to the state's type, one after the other."""
+    left, wanted, seen = list(migrations), state.type, {TypeForm.of(state).id: state.type}
+    chain: list[StateMigration] = []
+    while left:
+        found = next((one for one in left if one.new.type == wanted), None)
+        if found is None:
+            raise TopologyError(
+                f"a migration of {table} returns {type_name(left[-1].new.type)}, but"
+                f" {type_name(wanted)} is needed",
+                code="TYPE_MISMATCH",
+                hint="each migration returns what the next one takes, and the last one the state",
+            )
+        if found.id in seen:
+            raise TopologyError(
+                f"{type_name(found.old.type)} and {type_name(seen[found.id])} have the same fields,"
+                f" so it would be unknown whether {table} is migrated",
+                code="CANNOT_MIGRATE",
+                hint="give a field whose meaning changes a new name",
+            )
+        left.remove(found)
+        chain.insert(0, found)
+        wanted = seen[found.id] = found.old.type
+    return chain
+
+
+def migrating_decoder(table: str, chain: Sequence[StateMigration]) -> Callable[[bytes], Any]:
+    """Reads the first migration's type, and gives the last one's result. It may raise anything."""
+    decode = with_round_trips(chain[0].old, "state", table, keeps_shapes=True).decode
+    steps = [(one.function, _class_of(one.new.type), one.new.type) for one in chain]
+
+    def migrate(encoded: bytes) -> Any:
+        state = decode(encoded)
+        for function, cls, declared in steps:
+            state = function(state)
+            if state is None or state is Tombstone or not isinstance(state, cls):
+                raise TypeError(f"it returned {state!r:.80}, and not {type_name(declared)}")
+        return state
+
+    return migrate
+
+
+def _class_of(declared: Any) -> Any:
+    return declared if field_types(declared) and not is_typeddict(declared) else object

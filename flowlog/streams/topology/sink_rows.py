@@ -1,0 +1,76 @@
+"""A sink's topic may still hold rows from before a migration, so a header says which type a row has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from flowlog.streams.records import Headers
+
+from .migrations import StateMigration, migrating_decoder
+from .nodes import StoreNode
+
+MIGRATED_HEADER: Final = "flowlog.migrated"
+"""The id of the last migration that a row's writer had; for a join, one header for each table."""
+
+
+class SupersededRowError(Exception):
+    """An unreadable row of a derived table. The topic gets its key again when the parent is migrated."""
+
+
+def migrated_headers(table: StoreNode) -> Headers:
+    """Empty unless the table has migrations, or is derived from one that has."""
+    return [(MIGRATED_HEADER, chain[-1].id.encode()) for chain in _chains(table)]
+
+
+def sink_decoder(table: StoreNode | None) -> Callable[[bytes, Any], Any] | None:
+    """A function of a value and its headers; None if all rows have the current type."""
+    if table is None or not _chains(table):
+        return None
+    return _migrating(table) if table.migrations else _skipping(table)
+
+
+def _chains(table: StoreNode) -> list[list[StateMigration]]:
+    if table.migrations:
+        return [table.migrations]
+    return [chain for parent in dict.fromkeys(table.tables_read) for chain in _chains(parent)]
+
+
+def _migrating(table: StoreNode) -> Callable[[bytes, Any], Any]:
+    chain = table.migrations
+    decoders = [migrating_decoder(table.name, chain[at:]) for at in range(len(chain))]
+    decoders.append(table.result_serde.decode)
+    after = {one.id.encode(): later for one, later in zip(chain, decoders[1:], strict=True)}
+
+    def decode(value: bytes, headers: Any) -> Any:
+        if known := after.get(dict(headers).get(MIGRATED_HEADER, b"")):
+            return known(value)
+        return decoders[_first_reader(chain, value)](value)
+
+    return decode
+
+
+def _first_reader(chain: Sequence[StateMigration], value: bytes) -> int:
+    for at, one in enumerate(chain):
+        with suppress(Exception):  # A serde may raise anything on a value of another type.
+            one.old.decode(value)
+            return at
+    return len(chain)
+
+
+def _skipping(table: StoreNode) -> Callable[[bytes, Any], Any]:
+    current = [id_ for _, id_ in migrated_headers(table)]
+    known = {one.id.encode() for chain in _chains(table) for one in chain}
+
+    def decode(value: bytes, headers: Any) -> Any:
+        try:
+            return table.result_serde.decode(value)
+        except Exception as error:
+            found = [id_ for name, id_ in headers if name == MIGRATED_HEADER]
+            # A window that has expired is not written again.
+            if found != current and known.issuperset(found) and table.window_of_rows is None:
+                raise SupersededRowError from error
+            raise
+
+    return decode

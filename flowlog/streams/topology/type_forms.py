@@ -1,0 +1,165 @@
+"""The fields of a stored type, and whether another type can read what it has written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from hashlib import sha256
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.schema.annotations import describe
+from flowlog.schema.model import DataType
+from flowlog.streams.serdes.serde import Serde
+
+_ALSO_READ_AS: Final = {
+    "int": ("float", "decimal"),
+    "float": ("decimal",),
+    "list": ("set", "tuple"),
+    "set": ("list",),
+    "tuple": ("list",),
+    "record": ("map",),
+    "map": ("record",),
+    **dict.fromkeys(("decimal", "uuid", "date", "time", "datetime", "duration"), ("text",)),
+}
+
+
+class FieldForm(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One place in a type.
+
+    kinds: the `Kind`s of its values. A member of an enum is like "text=paid".
+    record: the path of the record that it is a field of; None for other places, such as a list's items.
+    other_paths: it is also read under these.
+    """
+
+    kinds: tuple[str, ...]
+    record: str | None = None
+    is_required: bool = False
+    other_paths: tuple[str, ...] = ()
+
+
+class TypeForm(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A `DataType` as a flat map, without the names of its classes. A `Definition` stores it.
+
+    fields: by path, such as "lines[].cents". The value itself has the path "", and a tagged class its tag.
+    removed: the fields of earlier types, which stored values may still have.
+    """
+
+    fields: dict[str, FieldForm] = {}
+    removed: dict[str, FieldForm] = {}
+
+    @classmethod
+    def of(cls, serde: Serde[Any]) -> TypeForm:
+        return cls.of_type(describe(serde.row_type or serde.type))
+
+    @classmethod
+    def of_type(cls, data_type: DataType) -> TypeForm:
+        return cls(dict(_places("", data_type, FieldForm(()))))
+
+    @property
+    def id(self) -> str:
+        """The same for types with the same fields, whatever their defaults."""
+        kinds = {path: one.kinds for path, one in self.fields.items()}
+        return sha256(msgspec.json.encode(kinds, order="sorted")).hexdigest()[:12]
+
+    def __str__(self) -> str:
+        named = [f"{path}: {_text(one)}" for path, one in self.fields.items() if path]
+        return ", ".join(named) or _text(self.fields[""])
+
+    def after(self, before: TypeForm | None) -> TypeForm:
+        """This form, with the fields that it lacks of an earlier one."""
+        known = {} if before is None else before.removed | before.fields
+        return TypeForm(
+            self.fields, {at: one for at, one in known.items() if at not in self.fields}
+        )
+
+
+def retyped_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
+    """The places whose stored values the new type may not accept."""
+    for path, old in (before.removed | before.fields).items():
+        new = now.fields.get(path)
+        if new is not None and not all(_is_read(kind, new) for kind in old.kinds):
+            removed = ", which was removed but is still stored," if path in before.removed else ""
+            place = f"field {path}{removed}" if path else "type"
+            yield f"{place} changed from {_text(old)} to {_text(new)}"
+
+
+def misread_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
+    """Why values of the earlier type would fail as the new one, or get a default in place of their data."""
+    yield from retyped_fields(before, now)
+    read = {at for path, one in now.fields.items() for at in (path, *one.other_paths)}
+    gone = {one.record: path for path, one in before.fields.items() if path not in read}
+    for path, new in now.fields.items():
+        is_known = not before.fields.keys().isdisjoint((path, *new.other_paths))
+        if is_known or not _is_record(before.fields, new.record):
+            continue
+        if new.record in gone:
+            yield f"field {gone[new.record]} was replaced by {path}"
+        elif new.is_required:
+            yield f"field {path} is new and has no default"
+
+
+def removed_classes(before: TypeForm, now: TypeForm) -> list[str]:
+    """The tags that the new type does not know."""
+    return [
+        at for at, one in before.fields.items() if one.kinds == ("class",) and at not in now.fields
+    ]
+
+
+def _is_record(fields: Mapping[str, FieldForm], path: str | None) -> bool:
+    return (
+        path is not None
+        and path in fields
+        and not {"record", "class", "tuple"}.isdisjoint(fields[path].kinds)
+    )
+
+
+def _is_read(kind: str, field: FieldForm) -> bool:
+    base = kind.partition("=")[0]
+    return kind == "json" or not {kind, base, "json", *_ALSO_READ_AS.get(base, ())}.isdisjoint(
+        field.kinds
+    )
+
+
+def _text(field: FieldForm) -> str:
+    return " or ".join(field.kinds)
+
+
+def _places(path: str, data_type: DataType, field: FieldForm) -> Iterator[tuple[str, FieldForm]]:
+    members = data_type.items if data_type.kind == "union" else (data_type,)
+    kinds = {kind for one in members for kind in _kinds(one)}
+    if data_type.is_optional and "json" not in kinds:
+        kinds.add("null")
+    yield path, msgspec.structs.replace(field, kinds=tuple(sorted(kinds)))
+    for one in members:
+        yield from _inner_places(path, one)
+
+
+def _kinds(data_type: DataType) -> list[str]:
+    if data_type.form == "root":
+        return ["json"]
+    kind = "record" if data_type.kind == "reference" else data_type.kind
+    if data_type.form == "array":
+        kind = "tuple"
+    return [f"{kind}={symbol}" for symbol in data_type.symbols] or [kind]
+
+
+def _inner_places(path: str, data_type: DataType) -> Iterator[tuple[str, FieldForm]]:
+    if data_type.tag is not None:
+        path = _joined(path, str(data_type.tag[1]))
+        yield path, FieldForm(("class",))
+    for at, item in enumerate(data_type.items):
+        if data_type.kind == "map" and item.kind == "text" and not (at or item.symbols):
+            continue  # Every key can be read as text.
+        index = {"tuple": str(at), "map": "" if at else "key"}.get(data_type.kind, "")
+        yield from _places(f"{path}[{index}]", item, FieldForm(()))
+    for at, one in enumerate(data_type.fields):
+        name = f"{one.name}[{at}]" if data_type.form == "array" else one.stored_name
+        others = tuple(_joined(path, other) for other in one.other_names)
+        yield from _places(
+            _joined(path, name), one.type, FieldForm((), path, one.is_required, others)
+        )
+
+
+def _joined(path: str, name: str) -> str:
+    return f"{path}.{name}" if path else name
