@@ -12,6 +12,9 @@ from flowlog.streams.control.reset import FROM_START, plan_reset, survey_reset
 from flowlog.streams.control.start_checks import doubts
 from flowlog.streams.control.state_changes import due_migrations, unreadable_history
 from flowlog.streams.runtime.tasks import stored_rows
+from flowlog.streams.state.memory import MemoryStore
+from flowlog.streams.state.store import StorePosition
+from flowlog.streams.stored.positions import RowCursor
 from flowlog.streams.topology.definition import StoreDefinition, compare, define
 from tests.streams.spending import Cents, Euros, Mills, amount, spending, to_cents, to_mills
 
@@ -21,7 +24,7 @@ CENTS = {key: Cents(100 * n) for key, n in ORDERS.items()}
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
-    monkeypatch.setattr(stored_rows, "BATCH_ROWS", 2)
+    monkeypatch.setattr(stored_rows, "BATCH_ROWS", 3)
 
 
 def order(t):
@@ -148,6 +151,17 @@ def test_migrated_windows_equal_those_of_the_new_code(window, emit):
             return t.windows(spent, "a"), dict(written)
 
     assert run(Euros) == run(Cents)
+
+
+def test_a_walk_resumes_exactly_from_each_cursor():
+    store, cursor, seen = MemoryStore(), RowCursor(), []
+    keys = sorted(b"k" * n + tail for n in (0, 95, 96, 97, 300) for tail in (b"", b"a", b"z"))
+    store.write([(key, b"") for key in keys], StorePosition())
+    for _ in keys:
+        scan = stored_rows.RowScan(store, cursor)
+        seen += [key for key, _ in scan.batch(lambda: False)]
+        cursor = scan.cursor
+    assert seen == keys
 
 
 def test_the_state_of_a_step_is_migrated():

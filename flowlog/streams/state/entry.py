@@ -66,6 +66,11 @@ def unpack_value(stored: bytes) -> tuple[int, bytes]:
     return timestamp_ms, stored[TIMESTAMP_BYTES:]
 
 
+def unpack_timestamps(packed: list[bytes]) -> tuple[int, ...]:
+    """The reverse of `pack_timestamp`, for many at once."""
+    return struct.unpack(f">{len(packed)}q", b"".join(packed))
+
+
 class PendingWrites:
     """The writes since the last flush, for a store whose changelog has the same keys."""
 

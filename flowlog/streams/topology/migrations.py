@@ -14,7 +14,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.serdes.typed_json import field_types, type_name
+from flowlog.streams.serdes.typed_json import field_types, strict_form, type_name
 
 from .type_forms import TypeForm
 
@@ -61,18 +61,25 @@ def chained(
     return chain
 
 
-def migrating_decoder(table: str, chain: Sequence[StateMigration]) -> Callable[[bytes], Any]:
-    """Reads the first migration's type, and gives the last one's result. It may raise anything."""
+def migrating_decoder(
+    table: str, chain: Sequence[StateMigration]
+) -> Callable[[Sequence[bytes]], list[Any]]:
+    """Reads values of the first migration's type, and gives the last one's results. It may raise anything."""
     decode = with_round_trips(chain[0].old, "state", table, keeps_shapes=True).decode
+    decode_quickly = strict_form(chain[0].old.decode)
     steps = [(one.function, _class_of(one.new.type), one.new.type) for one in chain]
 
-    def migrate(encoded: bytes) -> Any:
-        state = decode(encoded)
+    def migrate(values: Sequence[bytes]) -> list[Any]:
+        try:
+            states = list(map(decode_quickly, values))
+        except Exception:  # A value has a NaN or a shape, or is of another type.
+            states = list(map(decode, values))
         for function, cls, declared in steps:
-            state = function(state)
-            if state is None or state is Tombstone or not isinstance(state, cls):
-                raise TypeError(f"it returned {state!r:.80}, and not {type_name(declared)}")
-        return state
+            states = list(map(function, states))
+            for state in states:
+                if state is None or state is Tombstone or not isinstance(state, cls):
+                    raise TypeError(f"it returned {state!r:.80}, and not {type_name(declared)}")
+        return states
 
     return migrate
 

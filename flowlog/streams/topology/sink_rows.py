@@ -40,13 +40,12 @@ def _chains(table: StoreNode) -> list[list[StateMigration]]:
 def _migrating(table: StoreNode) -> Callable[[bytes, Any], Any]:
     chain = table.migrations
     decoders = [migrating_decoder(table.name, chain[at:]) for at in range(len(chain))]
-    decoders.append(table.result_serde.decode)
+    decoders.append(lambda values: list(map(table.result_serde.decode, values)))
     after = {one.id.encode(): later for one, later in zip(chain, decoders[1:], strict=True)}
 
     def decode(value: bytes, headers: Any) -> Any:
-        if known := after.get(dict(headers).get(MIGRATED_HEADER, b"")):
-            return known(value)
-        return decoders[_first_reader(chain, value)](value)
+        known = after.get(dict(headers).get(MIGRATED_HEADER, b""))
+        return (known or decoders[_first_reader(chain, value)])([value])[0]
 
     return decode
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from flowlog.streams.state.entry import Update
@@ -24,7 +25,7 @@ from flowlog.streams.windows.kinds import GridWindow, SessionWindow, SlidingWind
 BATCH_ROWS: Final = 20_000
 BATCH_BYTES: Final = 4 << 20
 CURSOR_BYTES: Final = 96
-_CHECK_ROWS: Final = 16
+CHUNK_ROWS: Final = 128
 
 IsOver = Callable[[], bool]
 """Whether a batch has had its time."""
@@ -51,15 +52,20 @@ class RowScan:
 
     def batch(self, is_over: IsOver) -> Iterator[tuple[bytes, bytes]]:
         """The next keys and stored values. The caller takes all of them."""
-        size_bytes = 0
-        for count, (key, stored) in enumerate(self._store.scan(self.next_key, self._end), 1):
-            yield key, stored
-            head = key[:CURSOR_BYTES]
-            self._head, self._count = head, self._count + 1 if head == self._head else 1
-            size_bytes += len(key) + len(stored)
-            is_full = count >= BATCH_ROWS or size_bytes >= BATCH_BYTES
-            if is_full or (not count % _CHECK_ROWS and is_over()):
-                self.next_key = key + b"\0"
+        return chain.from_iterable(self.chunks(is_over))
+
+    def chunks(self, is_over: IsOver) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Like `batch`, in lists. The first ones are short, because rows may be large or slow."""
+        rows, count, size_bytes = self._store.scan(self.next_key, self._end), 0, 0
+        while chunk := list(islice(rows, min(count + 1, CHUNK_ROWS, BATCH_ROWS - count))):
+            yield chunk
+            head = chunk[-1][0][:CURSOR_BYTES]
+            earlier_count = self._count if head == self._head else 0
+            self._count = earlier_count + len(chunk) - bisect_left(chunk, (head, b""))
+            self._head, self.next_key = head, chunk[-1][0] + b"\0"
+            count += len(chunk)
+            size_bytes += sum(map(len, chain.from_iterable(chunk)))
+            if count >= BATCH_ROWS or size_bytes >= BATCH_BYTES or is_over():
                 return
         self.is_done = True
 

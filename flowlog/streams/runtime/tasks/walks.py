@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from operator import add
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_value
+from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_timestamps
 from flowlog.streams.stored.positions import RowWalk
 from flowlog.streams.topology.migrations import migrating_decoder
 from flowlog.streams.topology.nodes import Node, StoreNode, UserStateNode
@@ -93,19 +94,21 @@ class RowWalks:
         encode = node.stored_serde(task.app).encode
         end, head_bytes, changelog_key = _layout(node)
         scan = scan or RowScan(task.stores[node.name], walk.cursor, end=end)
-        for key, stored in scan.batch(is_over):
-            timestamp_ms, old = unpack_value(stored)
+
+        def convert(rows: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
             try:
-                new = encode(decode(old))
+                return list(map(encode, decode([stored[TIMESTAMP_BYTES:] for _, stored in rows])))
             except Exception as error:
-                raise StateError(
-                    f"the migration of {node.name} failed at key"
-                    f" {key[head_bytes:].decode(errors='replace')[:100]!r}: {type(error).__name__}: {error}",
-                    code="MIGRATION_FAILED",
-                    hint="no row is lost: correct the function, and start the worker again",
-                ) from error
-            flushed.changes.append((key, stored[:TIMESTAMP_BYTES] + new))
-            flushed.changelog.append((changelog_key(key), new, timestamp_ms))
+                if len(rows) == 1:
+                    raise _failure(node.name, rows[0][0][head_bytes:], error) from error
+            return [convert([row])[0] for row in rows]  # This finds the row that fails.
+
+        for rows in scan.chunks(is_over):
+            states, keys = convert(rows), [key for key, _ in rows]
+            times = [stored[:TIMESTAMP_BYTES] for _, stored in rows]
+            flushed.changes += zip(keys, map(add, times, states), strict=True)
+            logged = keys if node.window is None else map(changelog_key, keys)
+            flushed.changelog += zip(logged, states, unpack_timestamps(times), strict=True)
         task.pipeline.migrated[node.name] = flushed
         return scan
 
@@ -133,6 +136,15 @@ class RowWalks:
         muted = {step for one in waiting for step in self._steps(one) if step.carries_rows}
         others = [step for step in table.children if step not in muted]
         self._task.pipeline.set_follower(table, self._task.bind_rows(table, others))
+
+
+def _failure(table: str, key: bytes, error: Exception) -> StateError:
+    return StateError(
+        f"the migration of {table} failed at key {key.decode(errors='replace')[:100]!r}:"
+        f" {type(error).__name__}: {error}",
+        code="MIGRATION_FAILED",
+        hint="no row is lost: correct the function, and start the worker again",
+    )
 
 
 def _layout(node: StoreNode) -> tuple[bytes | None, int, Callable[[bytes], bytes]]:
