@@ -357,7 +357,7 @@ def test_an_unknown_app_is_an_error(flowlog_broker: Broker, run: Run) -> None:
 def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, ask: Ask) -> None:
     ran.change("(total: int, cost: int) -> int:", "(total: list[int], cost: int) -> list[int]:")
     with pytest.raises(
-        FlowlogError, match="table spent holds a state that is not of type list"
+        FlowlogError, match="table spent: its type changed from int to list"
     ) as caught:
         ran.run_until_it_stops()
     assert caught.value.code == "STATE_TYPE_CHANGED"

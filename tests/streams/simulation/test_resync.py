@@ -122,9 +122,12 @@ def test_a_correction_has_only_what_differs(options):
     assert sorted(corrections) == sorted(expected.items())
 
 
-def test_a_key_that_moves_to_another_task_stays_in_the_output():
+def test_a_key_that_moves_to_another_task_stays_in_the_output(monkeypatch):
+    monkeypatch.setattr(
+        stored_rows, "BATCH_ROWS", 1
+    )  # Some tasks end their deletes long before others.
     before, after, corrections = corrected(
-        counts("a"), counts("b", without={0, 7, 14}, partitions=3)
+        counts("a"), counts("b", without={0, 7, 14}, partitions=7)
     )
     assert latest(before + corrections) == latest(after) != latest(before)
 
