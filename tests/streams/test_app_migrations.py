@@ -10,10 +10,11 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.reset import FROM_START, plan_reset, survey_reset
 from flowlog.streams.control.start_checks import doubts
-from flowlog.streams.control.state_changes import due_migrations, unreadable_history
+from flowlog.streams.control.state_changes import unreadable_history
 from flowlog.streams.runtime.tasks import stored_rows
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
+from flowlog.streams.stored.due_walks import due_migrations
 from flowlog.streams.stored.positions import RowCursor
 from flowlog.streams.topology.definition import StoreDefinition, compare, define
 from tests.streams.spending import Cents, Euros, Mills, amount, spending, to_cents, to_mills

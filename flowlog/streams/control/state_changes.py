@@ -5,24 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from msgspec.structs import replace
-
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import TopicPart
 from flowlog.streams.refusals import unfinished_walk, unknown_migration
+from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
-from flowlog.streams.topology.definition import Definition, define, first_migration
+from flowlog.streams.topology.definition import Definition, define
 from flowlog.streams.topology.nodes import HistoryNode, Node, StoreNode
 from flowlog.streams.topology.row_paths import (
     backfilled_steps,
-    following_steps,
     following_tables,
     has_walks,
     migrations_id,
     stores_behind,
-    target_name,
 )
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.type_forms import misread_fields, removed_classes
 
 from .inventory import Inventory
@@ -30,47 +27,11 @@ from .inventory import Inventory
 _REBUILD: Final = "raise the app's version= and run flowlog app rebuild"
 
 
-def due_migrations(before: Definition, now: Definition) -> dict[str, str]:
-    """The stores that are migrated, each with the id of its first migration."""
-    both = before.stores.keys() & now.stores.keys()
-    found = {name: first_migration(before.stores[name], now.stores[name]) for name in sorted(both)}
-    return {name: first for name, first in found.items() if first}
-
-
 def migrated_tables(topology: Topology, before: Definition, now: Definition) -> set[str]:
     """The stores that are migrated, and those that follow them."""
     due = due_migrations(before, now)
     tables = [node for _, node in topology.stores() if node.name in due]
     return {*due, *(one.name for table in tables for one in following_tables(table))}
-
-
-def due_walks(
-    sub_topology: SubTopology, before: Definition, now: Definition, last: TaskPosition
-) -> list[RowWalk]:
-    """What a task must do before it takes input, given its last commit and that commit's definition.
-
-    All migrations come first, because a join reads two tables.
-    """
-    due, stores = due_migrations(before, now), sub_topology.stores
-    walks = [RowWalk(node.name, migration=due[node.name]) for node in stores if node.name in due]
-    for table in stores:
-        steps = [one for one in backfilled_steps(table) if _is_new(sub_topology, one, before, last)]
-        if table.name in due:
-            steps += following_steps(table)
-        if steps:
-            walks.append(RowWalk(table.name, targets=tuple(sorted(set(map(target_name, steps))))))
-    return walks
-
-
-def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: TaskPosition) -> bool:
-    """In doubt a step is new, unless it would count a row twice."""
-    table = before.stores.get(step.parents[0].name)
-    if step.written_topic:
-        return table is None or step.name not in (table.outputs or ())
-    if step.carries_rows:
-        topics = (one.topic.name for one in sub_topology.writes if one.node is step)
-        return table is not None and last.sent.keys().isdisjoint(topics)
-    return any(one.name not in before.stores for one in stores_behind(step))
 
 
 def has_other_code(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
@@ -128,23 +89,6 @@ def row_problems(topology: Topology, inventory: Inventory, now: Definition) -> I
                     code="CANNOT_BACKFILL",
                     hint="run the app once without this table, which commits its offsets; then add it",
                 )
-
-
-def resumed_walk(walk: RowWalk, before: Definition, now: Definition) -> RowWalk | None:
-    """A walk that has begun, as the new code goes on with it; None if that code lacks its migration.
-
-    If rows did not fit the migration's old class, the types of its fields may have been corrected.
-    """
-    new = now.stores.get(walk.table)
-    if new is None or not walk.migration or walk.migration in new.migrations:
-        return walk
-    known = before.stores.get(walk.table, new).migrations
-    same = (
-        x
-        for x, form in new.migrations.items()
-        if form == known.get(walk.migration) and x not in known
-    )
-    return next((replace(walk, migration=one) for one in same), None)
 
 
 def _holders_of_old_rows(

@@ -15,7 +15,6 @@ from msgspec import structs
 
 from flowlog.client.errors import ClientError
 from flowlog.client.topics import ids_differ, known_id
-from flowlog.streams.control.state_changes import due_walks, resumed_walk
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
@@ -30,6 +29,7 @@ from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
+from flowlog.streams.stored.due_walks import due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, decode_position, last_definition
 from flowlog.streams.topology.definition import Definition, StoreDefinition, state_change
 from flowlog.streams.topology.names import placement_topic

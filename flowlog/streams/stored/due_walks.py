@@ -1,0 +1,70 @@
+"""Which walks over its rows a task owes, given its last commit and the new code. It is pure."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from flowlog.streams.topology.definition import Definition, first_migration
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.row_paths import (
+    backfilled_steps,
+    following_steps,
+    stores_behind,
+    target_name,
+)
+from flowlog.streams.topology.topology import SubTopology
+
+from .positions import RowWalk, TaskPosition
+
+
+def due_migrations(before: Definition, now: Definition) -> dict[str, str]:
+    """The stores that are migrated, each with the id of its first migration."""
+    both = before.stores.keys() & now.stores.keys()
+    found = {name: first_migration(before.stores[name], now.stores[name]) for name in sorted(both)}
+    return {name: first for name, first in found.items() if first}
+
+
+def due_walks(
+    sub_topology: SubTopology, before: Definition, now: Definition, last: TaskPosition
+) -> list[RowWalk]:
+    """What a task must do before it takes input, given its last commit and that commit's definition.
+
+    All migrations come first, because a join reads two tables.
+    """
+    due, stores = due_migrations(before, now), sub_topology.stores
+    walks = [RowWalk(node.name, migration=due[node.name]) for node in stores if node.name in due]
+    for table in stores:
+        steps = [one for one in backfilled_steps(table) if _is_new(sub_topology, one, before, last)]
+        if table.name in due:
+            steps += following_steps(table)
+        if steps:
+            walks.append(RowWalk(table.name, targets=tuple(sorted(set(map(target_name, steps))))))
+    return walks
+
+
+def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: TaskPosition) -> bool:
+    """In doubt a step is new, unless it would count a row twice."""
+    table = before.stores.get(step.parents[0].name)
+    if step.written_topic:
+        return table is None or step.name not in (table.outputs or ())
+    if step.carries_rows:
+        topics = (one.topic.name for one in sub_topology.writes if one.node is step)
+        return table is not None and last.sent.keys().isdisjoint(topics)
+    return any(one.name not in before.stores for one in stores_behind(step))
+
+
+def resumed_walk(walk: RowWalk, before: Definition, now: Definition) -> RowWalk | None:
+    """A walk that has begun, as the new code goes on with it; None if that code lacks its migration.
+
+    If rows did not fit the migration's old class, the types of its fields may have been corrected.
+    """
+    new = now.stores.get(walk.table)
+    if new is None or not walk.migration or walk.migration in new.migrations:
+        return walk
+    known = before.stores.get(walk.table, new).migrations
+    same = (
+        x
+        for x, form in new.migrations.items()
+        if form == known.get(walk.migration) and x not in known
+    )
+    return next((replace(walk, migration=one) for one in same), None)
