@@ -152,9 +152,9 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
             f"this is not the code that {app} last ran with: they differ in {min(stored ^ coded)}",
             "repartition with the deployed code, and change the code afterwards",
         )
-    if any(one.backfills for one in positions):
+    if any(one.backfills or one.walks for one in positions):
         raise _refusal(
-            f"a backfill of {app} is not complete",
+            f"a migration or a backfill of {app} is not complete",
             "run its workers until it is; if they cannot start, reset the app",
         )
 

@@ -10,6 +10,7 @@ import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.tasks import stored_rows
 from flowlog.testing.workers import Faults, WorkerSimulation
+from tests.streams.simulation import commands
 from tests.streams.spending import Cents, Euros, amount, spending, to_cents
 
 CALM = Faults(slows_workers=False)
@@ -37,9 +38,7 @@ def start(simulation):
 
 
 def deploy(simulation, app, workers=1):
-    simulation.stop_workers()
-    simulation._slots.clear()  # Nobody starts the old code again.
-    simulation.add_version(app)
+    simulation.deploy(app)
     simulation.start_workers(workers)
 
 
@@ -174,3 +173,24 @@ def test_without_commits_a_migration_is_refused_and_the_advice_works(has_migrate
             run(Cents, to_cents)
         run(Cents if has_migrated else Euros)
         assert run(Cents, to_cents) == CENTS
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("migrates_first", [False, True])
+def test_a_repartitioning_before_or_after_changes_no_row(migrates_first):
+    old, (app, spent) = spending(Euros)[0], spending(Cents, to_cents)
+    counts = spent.group_by(amount, name="by").count(name="n", backfill=True)
+    with closing(WorkerSimulation(old, 1, faults=CALM)) as simulation:
+        start(simulation)
+        if migrates_first:
+            deploy(simulation, app)
+            simulation.settle(0.5)
+        simulation.stop_workers()
+        simulation.run_for(100)
+        simulation.finish(
+            simulation.command(commands.repartition(app if migrates_first else old, 4))
+        )
+        deploy(simulation, app)
+        simulation.settle()
+        assert dict(spent.local.items()) == CENTS
+        assert dict(counts.local.items()) == {100 * n: 1 for n in ORDERS.values()}
