@@ -201,7 +201,7 @@ def check_partition_counts(
             raise TopologyError(
                 f"{name} has {counts[name]} partitions, but the app needs {count}",
                 code="PARTITIONS_CHANGED",
-                hint=_UNDO_OR_REBUILD,
+                hint=UNDO_OR_REBUILD,
                 try_command=f"flowlog app reset {topology.app}",
             )
     return wanted
