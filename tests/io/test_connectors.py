@@ -18,6 +18,7 @@ import flowlog as fl
 from flowlog.cli.topology import as_dot, as_mermaid, as_text
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import group_lag
+from flowlog.client.offsets import OffsetRange
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import delete_topic
 from flowlog.errors import ConfigError, FlowlogError
@@ -25,9 +26,11 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.control import lost_offsets
 from flowlog.streams.control.creating import create
-from flowlog.streams.ports import Committed, Polled
-from flowlog.streams.runtime.connectors.sinking import _SinkFeeder, start_offset
+from flowlog.streams.control.sink_starts import SinkPartition, start_of
+from flowlog.streams.ports import Polled
+from flowlog.streams.runtime.connectors.sinking import _SinkFeeder
 from flowlog.streams.runtime.connectors.turn import Turn
+from flowlog.streams.stored.sink_positions import SinkCommit
 from flowlog.streams.transports.direct.group_input import DirectInput, InterpreterHeldError
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.sender import end_transaction_of
@@ -290,7 +293,9 @@ def test_an_idle_partition_does_not_hide_that_a_sink_is_retrying():
     transport = MemoryTransport(cluster := MemoryCluster())
     cluster.create_topic("sales", 2)
     turn = Turn(transport, transport.open_admin(), Mock(partitions=[0, 1]), stop)
-    list(_SinkFeeder(sink, turn, Mock(), status)._write_until_over(Mock(poll=poll)))
+    feeder = _SinkFeeder(sink, turn, Mock(), status)
+    feeder._commits = dict.fromkeys([0, 1], SinkCommit())
+    list(feeder._write_until_over(Mock(poll=poll)))
     assert states == ["retrying", "retrying", "running"]
 
 
@@ -407,11 +412,21 @@ def _declared_sink(*, owns_topic):
     return app.topology().connectors[0]
 
 
+def _start(stored, committed, *, owns_topic=False):
+    """The commits are those of the release 02b56778, and the topic has the offsets 10 to 19."""
+    commit, position = committed and SinkCommit.decode(*committed, "id"), (stored or {}).get(0)
+    facts = SinkPartition(0, OffsetRange(10, 20), stored is not None, position, commit)
+    start = start_of(_declared_sink(owns_topic=owns_topic), facts)
+    return start.problem or start.commit.offset
+
+
 @pytest.mark.parametrize(
     ("stored", "committed", "expected"),
     [
         (None, None, 10),
         (None, (15, ""), 15),
+        (None, (15, "topic id"), 15),
+        (None, (15, "topic other"), 10),
         ({}, (15, "14"), 10),
         ({0: 12}, (15, "14"), 12),
         ({0: 9}, (10, "9"), 10),
@@ -419,17 +434,16 @@ def _declared_sink(*, owns_topic):
     ],
 )
 def test_a_sink_starts_where_its_target_is(stored, committed, expected):
-    committed = committed and Committed("sales", 0, *committed)
-    assert start_offset(_declared_sink(owns_topic=False), 0, stored, committed, 10, 20) == expected
+    assert _start(stored, committed) == expected
 
 
 @pytest.mark.parametrize(
     ("owns_topic", "stored", "text"),
-    [(False, {0: 9}, "starts at 10"), (False, {0: 21}, "ended at 20"), (True, {}, "starts at 10")],
+    [(False, {0: 9}, "starts at 10"), (False, {0: 21}, "has lost"), (True, {}, "starts at 10")],
 )
 def test_a_sink_refuses_to_leave_a_gap(owns_topic, stored, text):
-    with pytest.raises(fl.io.ConnectorError, match=text):
-        start_offset(_declared_sink(owns_topic=owns_topic), 0, stored, None, 10, 20)
+    assert text in _start(stored, None, owns_topic=owns_topic)
+    assert "has lost" in _start({0: 15}, (12, "ahead 15"))
 
 
 def test_a_target_that_was_ahead_of_its_topic_stays_refused_when_the_topic_grows(broker, tmp_path):
@@ -440,7 +454,7 @@ def test_a_target_that_was_ahead_of_its_topic_stays_refused_when_the_topic_grows
     sink.write = Mock(side_effect=fl.io.ConnectorError("it must not write"))
 
     for _ in range(2):
-        with pytest.raises(FlowlogError, match="up to offset 3, but it ended at 0"):
+        with pytest.raises(FlowlogError, match="up to offset 3, but the cluster has lost"):
             app.run(broker.bootstrap, state_dir=str(tmp_path), http=None)
         with app.connect(broker.bootstrap) as client:
             for cents in range(4):
@@ -453,10 +467,8 @@ def test_a_target_that_was_ahead_of_its_topic_stays_refused_when_the_topic_grows
 
 
 def test_a_sink_refuses_a_gap_before_its_first_write_to_a_partition():
-    sink = _declared_sink(owns_topic=False)
-    assert start_offset(sink, 0, {}, Committed("sales", 0, 15, ""), 10, 20) == 10
-    with pytest.raises(fl.io.ConnectorError, match="from offset 4, but it starts at 10"):
-        start_offset(sink, 0, {}, Committed("sales", 0, 4, ""), 10, 20)
+    assert _start({}, (15, "")) == 10
+    assert "from offset 4, but it starts at 10" in _start({}, (4, ""))
 
 
 def test_mistakes_are_reported_when_the_app_is_declared():

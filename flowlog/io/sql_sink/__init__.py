@@ -94,4 +94,4 @@ class _SqlSink:
             from .sqlite import Sqlite
 
             dialect = Sqlite(target)
-        return open_writer(self.url, target, dialect, run.id)
+        return open_writer(self.url, target, dialect, run)

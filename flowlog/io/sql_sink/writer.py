@@ -1,6 +1,7 @@
 """Creates a sink's tables, and writes each batch with its offset in one transaction.
 
-The table `flowlog_offsets` is a stored format.
+The table `flowlog_offsets` is a stored format. A row whose `sink` begins with "checksum of" has a
+`SinkBatch.checksum` in place of an offset.
 """
 
 from __future__ import annotations
@@ -15,7 +16,13 @@ from flowlog.io.columns import Column
 from flowlog.io.equal_keys import KeyChange
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.schema.clock_times import in_utc, local_in_utc
-from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkBatch, SinkRow
+from flowlog.streams.connectors.protocols import (
+    BadRowError,
+    ConnectorError,
+    SinkBatch,
+    SinkRow,
+    SinkRun,
+)
 
 from .dialect import Convert, Dialect, Found, Row, Target
 from .key_owners import StoredOwners
@@ -37,7 +44,7 @@ class _NamedType(sa.types.UserDefinedType[Any]):
 
 @contextmanager
 def open_writer(
-    url: DatabaseUrl, target: Target, dialect: Dialect, sink_id: str
+    url: DatabaseUrl, target: Target, dialect: Dialect, run: SinkRun
 ) -> Iterator[SqlWriter]:
     """Connect, create what is missing, and check what is there."""
     with ExitStack() as stack:
@@ -45,8 +52,8 @@ def open_writer(
             engine = dialect.engine(url)
             stack.callback(engine.dispose)
             connection = stack.enter_context(engine.connect())
-            writer = SqlWriter(url, target, dialect, connection, sink_id)
-            writer.prepare()
+            writer = SqlWriter(url, target, dialect, connection, run.id)
+            writer.prepare(may_be_gone=run.is_resync)
         yield writer
 
 
@@ -83,6 +90,7 @@ class SqlWriter:
         self._dialect = dialect
         self._connection = connection
         self._owner = {"sink": sink_id, "table_name": target.name}
+        self._checksum_owner = self._owner | {"sink": f"checksum of {sink_id}"}
         self._offsets = sa.Table(
             OFFSETS_TABLE,
             sa.MetaData(),
@@ -99,15 +107,15 @@ class SqlWriter:
         self._converters: list[tuple[int, Convert]] = []
         """For the columns in `_found`, by place in a row."""
 
-    def prepare(self) -> None:
+    def prepare(self, *, may_be_gone: bool) -> None:
         """Raises ConnectorError if the table is gone, or does not fit the rows."""
         connection, target = self._connection, self._target
         with connection.begin():
             self._dialect.begin_creating(connection)
             self._offsets.create(connection, checkfirst=True)
-            is_new = not (
-                self._read_offsets() or sa.inspect(connection).has_table(target.name, target.schema)
-            )
+            if may_be_gone and self._read(self._owner) and not self._has_table():
+                return
+            is_new = not (self._read(self._owner) or self._has_table())
             if is_new:
                 self._new_table().create(connection)
             self._is_legacy = not self._claim_format(is_new)
@@ -123,25 +131,65 @@ class SqlWriter:
 
     def stored_offsets(self) -> Mapping[int, int]:
         with _translated(self._url, self._dialect), self._connection.begin():
-            return self._read_offsets()
+            return self._read(self._owner)
+
+    def stored_checksums(self) -> Mapping[int, int]:
+        with _translated(self._url, self._dialect), self._connection.begin():
+            return self._read(self._checksum_owner)
+
+    def may_start_over(self) -> bool:
+        own = {one["sink"] for one in (self._owner, self._checksum_owner, _FORMAT_ROW)}
+        with _translated(self._url, self._dialect), self._connection.begin():
+            return self._sinks_of_table() <= own or not (self._has_table() and self._has_rows())
+
+    def start_over(self, offsets: Mapping[int, int]) -> None:
+        connection, table = self._connection, self._new_table()
+        with _translated(self._url, self._dialect), connection.begin():
+            # The offsets come first: their locks wait for the batches that workers are writing.
+            for partition, offset in offsets.items():
+                self._put(self._owner, partition, offset)
+                self._put(self._checksum_owner, partition, 0)
+            if not self._has_table():
+                table.create(connection)
+                self._claim_format(is_new=True)
+            connection.execute(table.delete())
+            if self._key_owners:
+                self._key_owners.prepare(is_new_target=True)
+            if self._has_rows():
+                raise ConnectorError(
+                    f"table {self._target.quoted} still has rows after a DELETE",
+                    hint="does row security or a trigger keep them? Empty the table yourself",
+                )
 
     def write(self, batch: SinkBatch) -> None:
         with _translated(self._url, self._dialect), self._connection.begin():
             self._check_columns()
             self._move_offset(batch)
+            self._put(self._checksum_owner, batch.partition, batch.checksum)
             self._dialect.write(self._connection, *self._net_changes(batch.rows))
 
     def _claim_format(self, is_new: bool) -> bool:
         """Add `_FORMAT_ROW` unless the table has older rows. Returns whether it is there."""
         offsets, name = self._offsets, self._target.name
-        query = sa.select(offsets.c.sink).where(offsets.c.table_name == name)
-        sinks = set(self._connection.scalars(query))
+        sinks = self._sinks_of_table()
         if _FORMAT_ROW["sink"] in sinks:
             return True
         if sinks and not is_new:
             return False
         self._connection.execute(offsets.insert().values({**_FORMAT_ROW, "table_name": name}))
         return True
+
+    def _sinks_of_table(self) -> set[str]:
+        columns = self._offsets.c
+        query = sa.select(columns.sink).where(columns.table_name == self._target.name)
+        return set(self._connection.scalars(query))
+
+    def _has_table(self) -> bool:
+        return sa.inspect(self._connection).has_table(self._target.name, self._target.schema)
+
+    def _has_rows(self) -> bool:
+        query = sa.select(sa.literal(1)).select_from(self._new_table()).limit(1)
+        return self._connection.scalar(query) is not None
 
     def _new_table(self) -> sa.Table:
         target, type_of = self._target, self._dialect.column_type
@@ -169,13 +217,19 @@ class SqlWriter:
             self._converters = _converters(self._target, self._dialect, found, self._is_legacy)
             self._found = found
 
-    def _of_this_sink(self) -> list[sa.ColumnElement[bool]]:
-        return [self._offsets.c[name] == value for name, value in self._owner.items()]
+    def _rows_of(self, owner: Mapping[str, str]) -> list[sa.ColumnElement[bool]]:
+        return [self._offsets.c[name] == value for name, value in owner.items()]
 
-    def _read_offsets(self) -> dict[int, int]:
+    def _read(self, owner: Mapping[str, str]) -> dict[int, int]:
         columns = self._offsets.c
-        query = sa.select(columns.partition, columns.next_offset).where(*self._of_this_sink())
+        query = sa.select(columns.partition, columns.next_offset).where(*self._rows_of(owner))
         return {row[0]: row[1] for row in self._connection.execute(query)}
+
+    def _put(self, owner: Mapping[str, str], partition: int, number: int) -> None:
+        offsets, execute = self._offsets, self._connection.execute
+        update = offsets.update().where(*self._rows_of(owner), offsets.c.partition == partition)
+        if not execute(update.values(next_offset=number)).rowcount:
+            execute(offsets.insert().values(**owner, partition=partition, next_offset=number))
 
     def _move_offset(self, batch: SinkBatch) -> None:
         """Compare and set. It also locks the offset against other workers."""
@@ -189,7 +243,7 @@ class SqlWriter:
                 pass
         else:
             update = offsets.update().where(
-                *self._of_this_sink(),
+                *self._rows_of(self._owner),
                 offsets.c.partition == batch.partition,
                 offsets.c.next_offset == batch.stored_offset,
             )
@@ -238,7 +292,7 @@ def _converters(
     if not found:
         raise ConnectorError(
             f"{table} is gone, but {OFFSETS_TABLE} says that rows were written to it",
-            hint="restore it, or give the sink a new name= to start a new table",
+            hint="restore it, or write it anew with flowlog sink resync",
         )
     types, converters = {one.name: one.type for one in found}, []
     for at, column in enumerate(target.layout.columns):

@@ -1184,13 +1184,11 @@ class DeclaredApp:
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)
 
-    def _add_sink(
-        self, stream: StreamLike[Any, Any], sink: Sink, name: str | None, on_error: OnError | None
-    ) -> None:
+    def _add_sink(self, stream: StreamLike[Any, Any], sink: Sink, **options: Any) -> None:
         """Implement `stream.to(sink)`."""
         from .connectors import add_connector_sink
 
-        add_connector_sink(self, stream, sink, name=name, on_error=on_error)
+        add_connector_sink(self, stream, sink, **options)
 
     def _check_connector_name(self, name: str) -> None:
         if name in self._connectors:

@@ -12,6 +12,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
 from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.connectors.protocols import Sink, Source
+from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.functions import caller_locals
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import Rec
@@ -33,7 +34,8 @@ _SINK_TOPIC_CONFIG: Final = {
     "retention.ms": "-1",
     "retention.bytes": "-1",
 }
-"""Its records wait however long the target is away. The sink trims those that it has written."""
+"""Its records wait however long the target is away. The sink trims them, by `keep=`."""
+_DEFAULT_KEEP: Final = "7d"
 _PATH: Final = re.compile(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)+/?")
 _WORKER_PATHS: Final = (
     *("api", "console", "healthz", "livez", "login", "logout", "metrics", "readyz", "v1"),
@@ -111,6 +113,7 @@ def add_connector_sink(
     *,
     name: str | None,
     on_error: OnError | None,
+    keep: Duration | None,
 ) -> None:
     """Implement `stream.to(sink)`. Anything but a topic is first written to a topic of the sink's own."""
     if not isinstance(sink, Sink):
@@ -123,15 +126,21 @@ def add_connector_sink(
     on_error = policies.checked(on_error or app.on_error)
     app._check_connector_name(name)
     table = None
+    keep_ms, writer = to_ms(_DEFAULT_KEEP if keep is None else keep), None
     if isinstance(stream, Topic):
+        if keep is not None:
+            raise ConfigError(
+                f"sink {name} reads the topic {origin}, whose retention decides what is kept",
+                hint="leave out keep=",
+            )
         topic = stream
     else:
         node = stream._as_node()
         topic = app._sink_topic(checked_name(sink_topic(app.name, name), "topic"), node)
         topic.config = dict(_SINK_TOPIC_CONFIG)
-        step = add_sink(node, topic)
+        writer = add_sink(node, topic)
         if stream._is_table and isinstance(node, StoreNode):
-            table, step.feeds_table_sink = node, True
+            table, writer.feeds_table_sink = node, True
     app._add_connector(
         DeclaredSink(
             app=app.name,
@@ -142,5 +151,7 @@ def add_connector_sink(
             is_table=stream._is_table,
             owns_topic=owns_topic,
             table=table,
+            keep_ms=keep_ms,
+            node=writer,
         )
     )

@@ -94,6 +94,7 @@ class StreamLike(Generic[K, V]):
         *,
         name: str | None = None,
         on_error: OnError | None = None,
+        keep: Duration | None = None,
         backfill: bool = False,
     ) -> Self:
         """Write every record to a topic or to a sink of `fl.io`, and return this stream for chaining.
@@ -103,14 +104,16 @@ class StreamLike(Generic[K, V]):
         Args:
             name: a sink's name, under which it keeps its offsets; like "totals-sql" unless given.
             on_error: for a row that a sink cannot write; the app's policy unless given.
+            keep: how long the cluster keeps results after a sink has written them, so that a
+                restored target can catch up; "7d" unless given.
             backfill: if the output is added to a table that has rows, it first gets those rows.
         """
         if backfill and not self._is_table:
             raise ConfigError("backfill= is for the output of a table")
         if not isinstance(topic, str | Topic):
-            self._app._add_sink(self, topic, name, on_error)
-        elif name is not None or on_error is not None:
-            raise ConfigError("name= and on_error= are for a sink, not for a topic")
+            self._app._add_sink(self, topic, name=name, on_error=on_error, keep=keep)
+        elif name is not None or on_error is not None or keep is not None:
+            raise ConfigError("keep=, name= and on_error= are for a sink, not for a topic")
         else:
             add_sink(self._as_node(), self._app._sink_topic(topic, self._as_node()))
         if backfill and isinstance(table := self._as_node(), StoreNode):

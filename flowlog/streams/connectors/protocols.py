@@ -183,6 +183,7 @@ class SinkRun:
     key_type, value_type: of the rows. A windowed table has `fl.Windowed` keys.
     is_table: a row replaces the one with its key. Otherwise rows are appended.
     has_sessions: the windows are sessions, so a key's `end` is part of what identifies its row.
+    is_resync: `flowlog sink resync` opens it, so a target that is gone is no error.
     """
 
     id: str
@@ -192,6 +193,7 @@ class SinkRun:
     value_type: Any
     is_table: bool
     has_sessions: bool = False
+    is_resync: bool = False
 
 
 class SinkRow(NamedTuple):
@@ -206,16 +208,18 @@ class SinkRow(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SinkBatch:
-    """Rows of one partition, in order. It has none if all were set aside.
+    """Rows of one partition, in order. It has none if all were bad rows, or if a resync moves the offset.
 
     stored_offset: what the target should have for the partition before; None at the first write.
-    next_offset: what it has afterwards.
+    next_offset: what it has afterwards. It needs 64 bits: each resync adds 10**13 to the offsets.
+    checksum: of the last record; see `RepairableWriter`.
     """
 
     partition: int
     rows: Sequence[SinkRow]
     stored_offset: int | None
     next_offset: int
+    checksum: int = 0
 
 
 class SinkWriter(Protocol):
@@ -237,6 +241,23 @@ class SinkWriter(Protocol):
         Raises:
             BadRowError: a row is refused.
         """
+        ...
+
+
+@runtime_checkable
+class RepairableWriter(SinkWriter, Protocol):
+    """An open sink that also stores checksums, and that can empty its target."""
+
+    def stored_checksums(self) -> Mapping[int, int]:
+        """The `checksum` of each partition's last batch, stored together with its offset."""
+        ...
+
+    def may_start_over(self) -> bool:
+        """False if the target may have rows of other sinks."""
+        ...
+
+    def start_over(self, offsets: Mapping[int, int]) -> None:
+        """Delete all rows and replace the offsets, all or nothing."""
         ...
 
 

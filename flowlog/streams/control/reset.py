@@ -32,6 +32,7 @@ from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import with_placement
 from flowlog.streams.topology.topology import Topology
 
+from .connector_log import note_repeated_results
 from .inventory import Inventory, kind_of, state_folders, take_inventory
 from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
 from .logs import VersionLog
@@ -223,15 +224,17 @@ def connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) 
     if topology is None:
         prefix = f"{name_and_version(app)[0]}-"
         if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
-            yield "sources keep their positions; sinks of steps and tables get all results again"
+            yield "sources keep their positions; sinks of steps and tables get all results again, except those of an aggregate's events"
         return
     for one in topology.connectors:
         if one.kind == "source":
             yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
         elif one.is_table:
-            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more"
+            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more, until flowlog sink resync"
+        elif one.repeats_after_reset:
+            yield f"warning: sink {one.name} appends all results again: empty its target first, or run flowlog sink resync afterwards"
         elif one.owns_topic:
-            yield f"warning: sink {one.name} appends all results again: empty its target first"
+            yield f"sink {one.name} gets no earlier events again: keep its target, or refill it with flowlog sink resync"
 
 
 def _own_topics(inventory: Inventory, attempts: Sequence[Attempt]) -> set[str]:
@@ -328,6 +331,9 @@ def apply_reset(admin: Admin, plan: ResetPlan) -> int:
             lock.keep()
             metadata = dict.fromkeys(plan.offsets, NOTHING_READ)
             admin.set_offsets(plan.app, plan.offsets, metadata)
+        held = admin.offset_ranges(admin.partitions(plan.sources)).values()
+        is_whole = not any(plan.offsets.values()) and not any(one.start for one in held)
+        note_repeated_results(admin, plan.app, is_whole=is_whole)
         count = _drop_letters(admin, plan, store, lock)
         unlock(admin, plan.app, lock)
     except BaseException:

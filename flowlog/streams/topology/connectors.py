@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import TIMESTAMP_MAX_MS, refuse_timestamp
 
+from .nodes import Node, StoreNode
+from .rekeying import skips_old_events
 from .topics import Topic
 
 if TYPE_CHECKING:
     from flowlog.streams.connectors.protocols import Sink, SinkInfo, Source, SourceInfo
-
-    from .nodes import StoreNode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +52,8 @@ class DeclaredSink:
     """A sink, and the topic that it reads.
 
     owns_topic: the topic exists only for the sink, which trims it.
+    keep_ms: how long that topic keeps a record after the sink has written it.
+    node: the step that writes that topic.
     """
 
     kind: ClassVar[Literal["sink"]] = "sink"
@@ -63,6 +65,13 @@ class DeclaredSink:
     is_table: bool
     owns_topic: bool
     table: StoreNode | None = None
+    keep_ms: int
+    node: Node | None
+
+    @property
+    def repeats_after_reset(self) -> bool:
+        """Whether the app then writes the sink's results again."""
+        return self.node is not None and not skips_old_events(self.node)
 
     @property
     def info(self) -> SinkInfo:

@@ -13,6 +13,7 @@ CRON_SUFFIX: Final = "-cron"
 ROUTED_SUFFIX: Final = "-flowlog-routed-repartition"
 PLACEMENT_SUFFIX: Final = ".flowlog-placement"
 RESET_SUFFIX: Final = ".flowlog-reset"
+CONNECTORS_SUFFIX: Final = ".flowlog-connectors"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
 FAILURES_SUFFIX: Final = "-flowlog-failures-changelog"
@@ -96,6 +97,11 @@ def types_topic(app: str) -> str:
 def reset_topic(app: str) -> str:
     """The topic that exists while the app is being reset."""
     return app + RESET_SUFFIX
+
+
+def connector_log_topic(app: str) -> str:
+    """The log of resyncs, and of other events of an app's connectors, shared by all its versions."""
+    return name_and_version(app)[0] + CONNECTORS_SUFFIX
 
 
 def dlq_topic(app: str) -> str:

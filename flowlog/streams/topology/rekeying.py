@@ -24,6 +24,13 @@ def has_state(node: Node) -> bool:
     return isinstance(node, StoreNode) or any(map(has_state, node.children))
 
 
+def skips_old_events(step: Node) -> bool:
+    """Whether it is on a branch of an aggregate's events that leads to no state."""
+    return not has_state(step) and any(
+        parent.replays or skips_old_events(parent) for parent in step.parents
+    )
+
+
 def window_in_keys(node: Node) -> WindowKind | None:
     """The windows that a step's input has in its keys, although it is partitioned without them."""
     for parent in node.parents:

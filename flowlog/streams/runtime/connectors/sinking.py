@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from math import inf
 from operator import methodcaller
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from flowlog.client.bounded import NO_END, BoundedReader
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
@@ -21,11 +23,19 @@ from flowlog.streams.connectors.protocols import (
     ConnectorError,
     SinkBatch,
     SinkRow,
-    SinkRun,
 )
+from flowlog.streams.control.connector_log import ConnectorLog
 from flowlog.streams.control.creating import ids_of
+from flowlog.streams.control.sink_starts import (
+    SinkStart,
+    read_sink_commits,
+    run_of,
+    start_of,
+    survey_sink,
+)
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled, Work
+from flowlog.streams.stored.sink_positions import SinkCommit, checksum_of, position_of
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
 
@@ -37,14 +47,12 @@ log: Final = logging.getLogger("flowlog.streams.connectors")
 POLL_RECORDS: Final = 10_000
 WAITING_BYTES_MAX: Final = 64 << 20
 """Of all partitions together. Each message counts `_MESSAGE_BYTES` more than its value."""
-TRIM_S: Final = 60.0
+CHECK_S: Final = 60.0
+"""How often it compares the target's positions with its own, and trims its topic."""
+REBALANCE_WAIT_S: Final = 3.0
 _MESSAGE_BYTES: Final = 300
 _VALUE: Final = methodcaller("value")
 COMMIT_WAIT_S: Final = 10.0
-_OF_TOPIC: Final = "topic "
-"""With the topic's id after it, the metadata of a commit for a target that keeps no offsets."""
-_AHEAD: Final = "ahead "
-"""With the target's offset after it, the metadata of a commit at the end of a shorter topic."""
 
 
 def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
@@ -52,56 +60,6 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
     output = turn.transport.open_output(sink.group, is_transactional=False, stop=turn.stop)
     with closing(output):
         yield from _SinkFeeder(sink, turn, output, status).run()
-
-
-def _is_stale(committed: Committed, topic_id: str) -> bool:
-    """Whether it is for an earlier topic of this name, and came after that topic's deletion."""
-    _, found, of_id = (committed.metadata or "").partition(_OF_TOPIC)
-    return bool(found) and ids_differ(of_id, topic_id)
-
-
-def start_offset(
-    sink: DeclaredSink,
-    partition: int,
-    stored: Mapping[int, int] | None,
-    committed: Committed | None,
-    log_start: int,
-    log_end: int,
-) -> int:
-    """Where to read a partition from. `stored`: the target's offsets, if it keeps any.
-
-    A commit's metadata is the target's offset at that time. If that still holds, only transaction
-    markers and aborted records lie between the two.
-
-    Raises:
-        ConnectorError: records that the target lacks are gone, or it has some that the topic lacks.
-    """
-    where = f"{sink.topic.name}-{partition}"
-    if stored is None:
-        offset = log_start if committed is None else committed.offset
-    elif partition not in stored:
-        offset = 0 if sink.owns_topic else log_start
-        if committed is not None and not committed.metadata:  # It was to begin there.
-            offset = min(offset, committed.offset)
-    elif committed is not None and committed.metadata == str(stored[partition]):
-        offset = committed.offset
-    else:
-        offset = stored[partition]
-        if committed is not None and committed.metadata == f"{_AHEAD}{offset}":
-            log_end = min(log_end, committed.offset)
-    if offset < log_start:
-        raise ConnectorError(
-            f"sink {sink.name} needs {where} from offset {offset}, but it starts at {log_start}",
-            hint="the records were deleted, or written to another target. To go on without them,"
-            " give the sink a new name=",
-        )
-    if offset > log_end:
-        raise ConnectorError(
-            f"sink {sink.name} has written {where} up to offset {offset}, but it ended at {log_end}",
-            hint="the cluster has lost records, or was restored. Restore the target to an earlier time,"
-            " or give the sink a new name= to write the topic from its start",
-        )
-    return offset
 
 
 @dataclass(slots=True)
@@ -125,69 +83,77 @@ class _SinkFeeder:
         self._output = output
         self._decode_migrated = sink_decoder(sink.table)
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
-        self._stored: dict[int, int] = {}
+        self._commits: dict[int, SinkCommit] = {}
+        """Where each partition stands."""
+        self._committed: dict[int, SinkCommit] = {}
+        """What the group has accepted of that."""
+        self._events = ConnectorLog(turn.admin, sink.app)
+        self._move_count = 0
         self._keeps_offsets = False
         self._status = status
         self._waiting: dict[int, _Waiting] = {}
         self._ends: dict[int, int] = {}
         """Of the partitions that are read to their end, and whose end is not committed yet."""
-        self._done: dict[int, int] = {}
-        """Offsets to commit."""
         self._behind = set(self._partitions)
         """Those that have not been written to their end. An idle one shows nothing of the target."""
 
     def run(self) -> Work:
-        sink, topic, committed = self._sink, self._sink.topic, self._committed()
-        new = [(n, held.start, "") for n, held in self._held().items() if n not in committed]
-        self._commit_offsets(new)  # So that lag shows.
-        run = SinkRun(
-            id=f"{sink.app}/{sink.name}/{self._topic_id}",
-            topic=topic.name,
-            partitions=self._partitions,
-            key_type=topic.key_serde_or_text.type,
-            value_type=topic.value_serde.row_type or topic.value_serde.type,
-            is_table=sink.is_table,
-            has_sessions=topic.key_serde_or_text.format == "session",
-        )
-        with sink.sink.open(run) as self._writer, closing(self._open_reader(committed)) as reader:
+        """Write until the turn is over, or until the target has been moved or restored."""
+        self._committed = read_sink_commits(self._admin, self._sink, self._topic_id)
+        new = [Partition(self._name, n) for n in self._partitions if n not in self._committed]
+        for part, held in self._admin.offset_ranges(new).items() if new else ():
+            self._commits[part.number] = SinkCommit(held.start)
+        self._commit()  # So that lag shows.
+        with (
+            self._sink.sink.open(
+                run_of(self._sink, self._topic_id, self._partitions)
+            ) as self._writer,
+            closing(self._open_reader()) as reader,
+            closing(self._events),
+        ):
             try:
                 yield from self._write_until_over(reader)
             finally:  # A target without offsets must not get again what it took before a failure.
                 if not self._turn.is_revoked:
                     self._commit()
 
-    def _open_reader(self, committed: Mapping[int, Committed]) -> BoundedReader:
-        stored = self._writer.stored_offsets()
-        self._stored, self._keeps_offsets = dict(stored or {}), stored is not None
-        held = self._held()  # Later than the target's offsets, which another worker may move.
-        # Remember where the target is ahead of the topic. Once the topic has grown, nothing shows that.
-        ahead = [n for n in held if self._stored.get(n, 0) > held[n].end]
-        self._commit_offsets([(n, held[n].end, f"{_AHEAD}{self._stored[n]}") for n in ahead])
-        ranges = {}
-        for n, one in held.items():
-            start = start_offset(self._sink, n, stored, committed.get(n), one.start, one.end)
-            ranges[Partition(self._name, n)] = OffsetRange(start, NO_END)
+    def _open_reader(self) -> BoundedReader:
+        """Raises ConnectorError if the target does not fit the topic."""
+        sink, problems = self._sink, []
+        self._events.read()  # Before the survey, so that no later resync goes unnoticed.
+        self._move_count = len(self._events.moves_of(sink.name, self._name, self._topic_id))
+        for facts in survey_sink(self._admin, sink, self._writer, self._topic_id, self._partitions):
+            start, self._keeps_offsets = start_of(sink, facts), facts.keeps_positions
+            if not start.problem:
+                self._commits[facts.number] = start.commit
+                continue
+            problems.append(start)
+            if start.is_fork and facts.keeps_positions and start.commit.claimed is None:
+                # Once the topic has grown, only a claim shows that the target was ahead of it.
+                self._commits[facts.number] = replace(start.commit, claimed=start.commit.offset)
+        self._commit()
+        if problems:
+            raise _misfit(sink, problems[0])
+        starts = {Partition(self._name, n): one.offset for n, one in self._commits.items()}
+        ranges = {part: OffsetRange(offset, NO_END) for part, offset in starts.items()}
         return BoundedReader(self._admin, ranges, patience_s=inf)
 
-    def _held(self) -> dict[int, OffsetRange]:
-        found = self._admin.offset_ranges([Partition(self._name, n) for n in self._partitions])
-        return {part.number: one for part, one in found.items()}
-
-    def _committed(self) -> dict[int, Committed]:
-        found = self._member.committed([(self._name, number) for number in self._partitions])
-        return {x.partition: x for x in found if x.offset >= 0 and not _is_stale(x, self._topic_id)}
-
     def _write_until_over(self, reader: BoundedReader) -> Work:
-        turn, info, trim_s = self._turn, self._sink.info, self._turn.clock.monotonic_s() + TRIM_S
+        turn, info, check_s = self._turn, self._sink.info, self._turn.clock.monotonic_s() + CHECK_S
         while not turn.is_over:
             polled = reader.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
             yield from turn.pause(0)
-            if turn.is_revoked:
+            if turn.is_revoked or self._is_moved():
                 return
             if polled.batches:
                 self._check_topic()
             now_s = turn.clock.monotonic_s()
             self._take(polled, now_s)
+            if self._keeps_offsets and not self._commit():
+                yield from turn.pause(REBALANCE_WAIT_S)
+                if turn.is_over:
+                    return
+                raise CommitRefusedError("the sink's group does not take its offsets")
             is_full = sum(one.size_bytes for one in self._waiting.values()) > WAITING_BYTES_MAX
             for partition, one in list(self._waiting.items()):
                 is_due = now_s - one.since_s >= info.batch_s or turn.stop.is_set()
@@ -195,11 +161,27 @@ class _SinkFeeder:
                     self._write(partition, self._waiting.pop(partition).messages)
             self._note_ends()
             self._commit()
-            if self._sink.owns_topic and now_s > trim_s:
-                trim_s = now_s + TRIM_S
-                self._trim()
+            if now_s > check_s:
+                check_s = now_s + CHECK_S
+                if self._is_restored():
+                    return
+                if self._sink.owns_topic:
+                    self._trim()
         for partition, one in self._waiting.items():
             self._write(partition, one.messages)
+
+    def _is_moved(self) -> bool:
+        """Whether there was a resync since the sink was opened."""
+        self._events.poll()
+        moves = self._events.moves_of(self._sink.name, self._name, self._topic_id)
+        return len(moves) != self._move_count
+
+    def _is_restored(self) -> bool:
+        """Whether the target has other positions. A write notices that too, but may never come."""
+        stored = self._writer.stored_offsets()
+        return stored is not None and any(
+            stored.get(number) != one.position for number, one in self._commits.items()
+        )
 
     def _check_topic(self) -> None:
         """A consumer goes on at its old offset in a topic that was created anew, without a word."""
@@ -214,6 +196,9 @@ class _SinkFeeder:
             waiting.size_bytes += sum(
                 map(len, filter(None, map(_VALUE, messages)))
             ) + _MESSAGE_BYTES * len(messages)
+            claimed, last = self._commits[partition].claimed, messages[-1]
+            if claimed is not None and last.offset() + 1 >= claimed:
+                self._update(partition, claimed=last.offset() + 1, checksum=checksum_of(last))
         self._ends.update({partition: end for (_, partition), end in polled.ends.items()})
 
     def _write(self, partition: int, messages: Sequence[Any]) -> None:
@@ -223,7 +208,7 @@ class _SinkFeeder:
         migrate = self._decode_migrated
         has_ts = topic.timestamp_of is not None
         rows: list[SinkRow] = []
-        begin = 0
+        begin, base = 0, position_of(self._commits[partition].generation, 0)
         for at, message in enumerate(messages):
             key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
             try:
@@ -240,7 +225,7 @@ class _SinkFeeder:
                 rows, begin = [], at + 1
                 continue
             headers = () if migrate else message.headers() or ()
-            rows.append(SinkRow(key, value, time_ms, message.offset(), headers))
+            rows.append(SinkRow(key, value, time_ms, base + message.offset(), headers))
             if len(rows) >= limit:
                 self._write_rows(partition, rows, messages[begin : at + 1])
                 rows, begin = [], at + 1
@@ -251,7 +236,7 @@ class _SinkFeeder:
         if not rows:
             return
         try:
-            self._store(partition, rows, rows[-1].offset + 1)
+            self._store(partition, rows, messages[-1])
         except BadRowError as error:
             if len(rows) == 1:
                 self._set_aside(partition, messages[0], error)
@@ -264,7 +249,7 @@ class _SinkFeeder:
 
     def _set_aside(self, partition: int, message: Any, error: Exception) -> None:
         if isinstance(error, SupersededRowError):
-            self._store(partition, [], message.offset() + 1)
+            self._store(partition, [], message)
             return
         place = f"{self._sink.topic.name}-{partition}@{message.offset()}"
         if message.key() is not None:
@@ -276,51 +261,67 @@ class _SinkFeeder:
             self._status.dead_letters += 1
         else:
             raise CommitRefusedError("no broker responds")
-        self._store(partition, [], message.offset() + 1)
+        self._store(partition, [], message)
 
-    def _store(self, partition: int, rows: list[SinkRow], next_offset: int) -> None:
-        self._writer.write(SinkBatch(partition, rows, self._stored.get(partition), next_offset))
-        self._stored[partition] = self._done[partition] = next_offset
+    def _store(self, partition: int, rows: list[SinkRow], last_message: Any) -> None:
+        before, offset = self._commits[partition], last_message.offset() + 1
+        position = position_of(before.generation, offset)
+        checksum = checksum_of(last_message)
+        self._writer.write(SinkBatch(partition, rows, before.position, position, checksum))
+        self._update(partition, offset=offset, position=position)
         self._status.records += len(rows)
         self._status.state, self._status.error = "running", ""
+
+    def _update(self, partition: int, **changes: int) -> None:
+        self._commits[partition] = replace(self._commits[partition], **changes)
 
     def _note_ends(self) -> None:
         """Count the markers at the end of a written partition as done, so that its lag reaches zero."""
         for partition in self._ends.keys() - self._waiting.keys():
-            self._done[partition] = max(self._ends.pop(partition), self._stored.get(partition, 0))
+            offset = max(self._ends.pop(partition), self._commits[partition].offset)
+            self._update(partition, offset=offset)
             self._behind.discard(partition)
         if not self._behind or self._status.state == "standby":
             self._status.state, self._status.error = "running", ""
 
-    def _commit(self) -> None:
-        """Tell the group how far the target is."""
-        self._commit_offsets([(n, offset, self._metadata(n)) for n, offset in self._done.items()])
-        self._done.clear()
-
-    def _commit_offsets(self, offsets: Sequence[tuple[int, int, str]]) -> None:
-        """If the group does not take them, some records come twice."""
-        if not offsets:
-            return
-        entries, now_s = [Committed(self._name, *x) for x in offsets], self._turn.clock.monotonic_s
+    def _commit(self) -> bool:
+        """Tell the group what has changed; return whether it has all of that."""
+        entries = [
+            Committed(self._name, number, one.offset, one.encode(self._topic_id))
+            for number, one in self._commits.items()
+            if one != self._committed.get(number)
+        ]
+        now_s = self._turn.clock.monotonic_s
         end_s = now_s() + COMMIT_WAIT_S
         try:
-            self._output.commit(entries, self._member, lambda: now_s() > end_s)
+            if entries and not self._output.commit(entries, self._member, lambda: now_s() > end_s):
+                return False
         except CommitRefusedError as error:
             log.debug("offsets of %s not committed: %s", self._name, error)
             self._output.roll_back()
-
-    def _metadata(self, partition: int) -> str:
-        if self._keeps_offsets:
-            return str(self._stored.get(partition, ""))
-        return _OF_TOPIC + self._topic_id
+            return False
+        self._committed = dict(self._commits)
+        return True
 
     def _trim(self) -> None:
-        """It does not wait for the answer: what is not deleted now is deleted next time."""
-        committed = self._committed()  # A target without offsets goes on from these.
+        """Delete what was written longer ago than `keep`. If that fails, the next call does it."""
+        now_s, keep_s = self._turn.clock.now_ms() // 1000, self._sink.keep_ms / 1000
+        self._commits = {n: x.with_checkpoint(now_s, keep_s) for n, x in self._commits.items()}
         before = {
-            Partition(one.topic, number): min(one.offset, self._stored[number])
-            for number, one in committed.items()
-            if number in self._stored
+            Partition(self._name, number): offset
+            for number, one in self._commits.items()
+            if one.position is not None or not self._keeps_offsets
+            if (offset := one.expired_offset(now_s, keep_s))
         }
-        if before:
+        if self._commit() and before:
             self._admin.in_background(lambda: self._admin.delete_records(before))
+
+
+def _misfit(sink: DeclaredSink, start: SinkStart) -> ConnectorError:
+    restore = f"restore the target to {'an earlier' if start.is_fork else 'a later'} time"
+    command = f"flowlog sink resync FILE.py {sink.name}"
+    if start.is_fork or sink.is_table:
+        remedy = f"write it anew: {command}. With --accept-gap the target keeps its rows"
+    else:
+        remedy = f"go on without these records: {command} --accept-gap"
+    return ConnectorError(start.problem, hint=f"{restore}, or {remedy}")

@@ -13,7 +13,7 @@ from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.rekeying import has_state
+from flowlog.streams.topology.rekeying import skips_old_events
 from flowlog.streams.topology.replay import gets_source_value
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.sends import sent_topics
@@ -52,7 +52,7 @@ class StepInputs:
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
         if step is not None and _follows_aggregate(step) and is_event(message):
-            if _skips_old_events(step):
+            if skips_old_events(step):
                 kept = replace(kept, outlives_reset=True)
             elif not is_replayed(message) and self._leads_to_commands(step):
                 kept = replace(kept, may_owe_commands=True)
@@ -92,13 +92,6 @@ class StepInputs:
 
 def _follows_aggregate(step: Node) -> bool:
     return any(parent.replays or _follows_aggregate(parent) for parent in step.parents)
-
-
-def _skips_old_events(step: Node) -> bool:
-    """Whether it is on a branch of an aggregate's events that leads to no state."""
-    return not has_state(step) and any(
-        parent.replays or _skips_old_events(parent) for parent in step.parents
-    )
 
 
 def kept_serde(step: Node) -> Serde[Any]:

@@ -136,6 +136,8 @@ class BufferedOutput:
             for row in rows:
                 self._cluster.write(topic, row, partition)
         self._waiting.clear()
+        if offsets and not member.group.may_commit(member.member):
+            raise CommitRefusedError("the group has gone on without this member")
         self._cluster.commit_offsets(member.group_id, offsets)
         self._machine.at("committed")
         return True
