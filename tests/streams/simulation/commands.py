@@ -6,6 +6,13 @@ from flowlog.streams.control.rebuild import Rebuild
 from flowlog.streams.control.repartition import apply_repartition, survey_repartition
 from flowlog.streams.control.repartition_plan import plan_repartition
 from flowlog.streams.control.reset import FROM_START, apply_reset, plan_reset, survey_reset
+from flowlog.streams.control.sink_resync import (
+    apply_repair,
+    open_for_repair,
+    plan_repair,
+    sink_named,
+    wait_for_repair,
+)
 
 
 def reset(app, *, has_code=True, begin=FROM_START, own_topics=None):
@@ -47,3 +54,15 @@ def rebuild(simulation, app, *, workers=1, **options):
 
 def abort(simulation, app):
     return lambda admin: Rebuild(admin, app.topology(), None, simulation.note).abort()
+
+
+def resync_sink(app, name, **options):
+    def run(admin):
+        with open_for_repair(admin, sink_named(app.topology(), name)) as (writer, facts):
+            plan = plan_repair(facts, **options)
+            requests = apply_repair(admin, writer, plan)
+        if facts.has_workers:
+            wait_for_repair(admin, plan, requests, lambda text: None)
+        return plan
+
+    return run

@@ -1,0 +1,242 @@
+"""Repairs a sink: writes its target anew, or lets it go on after a gap.
+
+The command moves the target's positions to a new generation, and the workers write the rows. A worker
+that is writing meanwhile finds another position in the target, and starts again from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Final
+
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.offsets import Partition
+from flowlog.errors import ConfigError
+from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkWriter
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.resyncs import Resync
+from flowlog.streams.stored.sink_positions import GENERATION_SIZE, position_of
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.topology import Topology
+
+from .connector_log import ConnectorLog, SinkMoved
+from .creating import ids_of
+from .logs import VersionLog
+from .resync import POLL_S, request_resyncs, wait_for_resyncs
+from .sink_starts import SinkPartition, read_sink_commits, run_of, start_of, survey_sink
+
+PATIENCE_S: Final = 120.0
+
+
+@dataclass(frozen=True, slots=True)
+class SinkRepairFacts:
+    """What a resync is planned from.
+
+    app: the application id of the live version.
+    can_empty: the sink can delete the target's rows, and no other sink has written any.
+    """
+
+    sink: DeclaredSink
+    app: str
+    topic_id: str
+    partitions: Sequence[SinkPartition]
+    is_compacted: bool
+    can_empty: bool
+    has_workers: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SinkRepair:
+    """What a resync does.
+
+    empties: it deletes all rows of the target.
+    table: the table whose rows are written again; "" for a stream.
+    gaps: what may stay wrong in the target.
+    """
+
+    facts: SinkRepairFacts
+    move: SinkMoved
+    empties: bool
+    table: str
+    gaps: Sequence[str]
+
+
+def sink_named(topology: Topology, name: str) -> DeclaredSink:
+    """Raises ConfigError if the app has no such sink."""
+    sinks = {one.name: one for one in topology.connectors if isinstance(one, DeclaredSink)}
+    if name not in sinks:
+        raise ConfigError(
+            f"{topology.app} has no sink {name!r}", hint=f"its sinks: {', '.join(sinks) or 'none'}"
+        )
+    return sinks[name]
+
+
+@contextmanager
+def open_for_repair(
+    admin: Admin, sink: DeclaredSink
+) -> Iterator[tuple[SinkWriter, SinkRepairFacts]]:
+    """Open the target, and ask it and the cluster where the sink stands."""
+    topic = sink.topic.name
+    topic_id, numbers = ids_of(admin, [topic])[topic], [p.number for p in admin.partitions([topic])]
+    with sink.sink.open(replace(run_of(sink, topic_id, numbers), is_resync=True)) as writer:
+        facts = SinkRepairFacts(
+            sink,
+            application_id(sink.app, VersionLog(admin, sink.app).refresh().live),
+            topic_id,
+            survey_sink(admin, sink, writer, topic_id, numbers),
+            is_compacted="compact" in admin.topic_settings(topic).get("cleanup.policy", ""),
+            can_empty=isinstance(writer, RepairableWriter) and writer.may_start_over(),
+            has_workers=bool(admin.members(sink.group)),
+        )
+        yield writer, facts
+
+
+def plan_repair(
+    facts: SinkRepairFacts, *, accepts_gap: bool = False, is_emptied: bool = False
+) -> SinkRepair:
+    """`is_emptied`: the user has deleted the target's rows.
+
+    Raises:
+        StateError: CANNOT_RESYNC; the target would lack rows, or have some twice.
+    """
+    sink, parts, table = facts.sink, facts.partitions, _table_of(facts.sink)
+    now = {one.number: start_of(sink, one) for one in parts}
+    gaps = [one.problem for one in now.values() if one.problem]
+    is_blank = all(one.keeps_positions and one.position is None for one in parts)
+    starts_over = is_emptied or (not accepts_gap and (facts.can_empty or is_blank))
+    if not starts_over:
+        # A table's target that has had every delete only needs the rows.
+        if not accepts_gap and (table is None or gaps or any(one.reset for one in parts)):
+            raise _not_empty(sink, "cannot delete the rows that its target has")
+        starts = {number: one.commit.offset for number, one in now.items() if one.problem}
+    elif facts.has_workers and not facts.can_empty and table is None:
+        raise _not_empty(sink, "is running, so its target may not be empty any more")
+    elif table is not None and table.window is None and table.window_of_rows is None:
+        starts, gaps = {one.number: one.held.end for one in parts}, []
+    else:  # A table's expired windows are only in the kept results.
+        starts = {one.number: max(one.first_offset, one.held.start) for one in parts}
+        if (gaps := list(_missing_results(facts))) and not accepts_gap:
+            raise _not_kept(sink, gaps[0])
+    move = SinkMoved(
+        sink.topic.name,
+        facts.topic_id,
+        {one.number: one.held.end for one in parts},
+        sink.name,
+        1 + max(map(_last_generation, parts)),
+        starts,
+        {number: one.commit.offset for number, one in now.items() if one.is_fork},
+    )
+    return SinkRepair(
+        facts, move, starts_over and facts.can_empty, table.name if table else "", gaps
+    )
+
+
+def _table_of(sink: DeclaredSink) -> StoreNode | None:
+    step = sink.node.parents[0] if sink.node and sink.is_table else None
+    return step if isinstance(step, StoreNode) and output_topics(step) else None
+
+
+def _last_generation(part: SinkPartition) -> int:
+    others = (one.generation for one in (*part.moves, part.commit) if one is not None)
+    return max([(part.position or 0) // GENERATION_SIZE, *others])
+
+
+def _missing_results(facts: SinkRepairFacts) -> Iterator[str]:
+    topic = facts.sink.topic.name
+    if facts.is_compacted:
+        yield f"{topic} is compacted, and may have only the last record of each key"
+    if any(one.reset and not one.reset.is_whole for one in facts.partitions):
+        yield "the app's last reset did not read all of its earlier input"
+    for one in facts.partitions:
+        if one.first_offset < one.held.start:
+            yield f"offsets {one.first_offset} to {one.held.start - 1} of {topic}-{one.number} are deleted"
+
+
+def _not_empty(sink: DeclaredSink, reason: str) -> StateError:
+    return StateError(
+        f"sink {sink.name} {reason}",
+        code="CANNOT_RESYNC",
+        hint="stop the workers, delete the sink's rows from the target, and add --emptied; or add"
+        " --accept-gap to keep these rows and go on",
+    )
+
+
+def _not_kept(sink: DeclaredSink, reason: str) -> StateError:
+    anew = ". A sink with a new name= and backfill=True computes the results again from the input"
+    return StateError(
+        f"sink {sink.name} cannot write all results again: {reason}",
+        code="CANNOT_RESYNC",
+        hint="add --accept-gap to keep the target's rows and go on; or empty the target, and add"
+        " --emptied --accept-gap to write what is kept"
+        + (anew if sink.owns_topic and not sink.is_table else ""),
+    )
+
+
+def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence[Resync]:
+    """Return the requests that the tasks have yet to carry out. If it fails, plan and apply again."""
+    facts, move, requests = plan.facts, plan.move, list[Resync]()
+    if plan.table:  # First, so that an emptied target is filled even if the command dies.
+        request_id = f"sink {move.sink} {move.generation} {admin.clock.now_ms()}"
+        requests = request_resyncs(
+            admin, facts.app, [Resync(plan.table, (move.topic,))], request_id
+        )
+    log = ConnectorLog(admin, facts.app)
+    log.append(move)  # Workers would take a generation that is not in the log for a lost history.
+    positions = {n: position_of(move.generation, offset) for n, offset in move.starts.items()}
+    if plan.empties:
+        assert isinstance(writer, RepairableWriter)
+        writer.start_over(positions)
+    elif (stored := writer.stored_offsets()) is not None:
+        for number, position in positions.items():
+            writer.write(SinkBatch(number, [], stored.get(number), position))
+    log.append(move)  # Each entry makes the workers read the target's positions again.
+    return requests
+
+
+def wait_for_repair(
+    admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Callable[[str], None]
+) -> None:
+    """Return when the workers have written the target.
+
+    Raises:
+        ClientError: TIMED_OUT; the workers are gone, or the sink makes no progress.
+    """
+    sink, clock = plan.facts.sink, admin.clock
+    progress_s = clock.monotonic_s()
+
+    def pause(duration_s: float, *, has_progress: bool) -> None:
+        nonlocal progress_s
+        progress_s = clock.monotonic_s() if has_progress else progress_s
+        if clock.monotonic_s() - progress_s > PATIENCE_S + sink.info.batch_s:
+            raise ClientError(
+                f"sink {sink.name} makes no progress",
+                code=TIMED_OUT,
+                hint="the resync stays in force. Do the workers run, and write this same target?",
+                try_command=f"flowlog doctor {sink.app}",
+            )
+        clock.sleep(duration_s)
+
+    def pause_for_tasks(duration_s: float) -> None:
+        pause(duration_s, has_progress=bool(admin.members(plan.facts.app)))
+
+    wait_for_resyncs(admin, plan.facts.app, requests, pause_for_tasks, report)
+    ends, before = admin.end_offsets(admin.partitions([sink.topic.name])), 0
+    while left := _offsets_left(admin, plan, ends):
+        if left != before:
+            report(f"writing the target; offsets left: {left:,}")
+        pause(5 * POLL_S, has_progress=left != before)
+        before = left
+
+
+def _offsets_left(admin: Admin, plan: SinkRepair, ends: Mapping[Partition, int]) -> int:
+    move, offsets = plan.move, dict(plan.move.starts)
+    for number, commit in read_sink_commits(admin, plan.facts.sink, move.topic_id).items():
+        if number not in move.starts or commit.generation >= move.generation:
+            offsets[number] = commit.offset
+    return sum(max(0, end - offsets.get(part.number, 0)) for part, end in ends.items())
