@@ -91,6 +91,7 @@ class FolderReader:
         self._seen: dict[str, tuple[Stamp | None, float]] = {}
         """Each file's stamp, None if it is missing, and since when it has been so."""
         self._cut_off: dict[str, Stamp] = {}
+        self._has_ended = False
 
     def chunks(self) -> Chunks:
         """Read new and changed files in the order of their names, for ever."""
@@ -108,8 +109,19 @@ class FolderReader:
                 if self._is_due(name, stamp):
                     with suppress(FileNotFoundError, _FileChangedError), open(path, "rb") as file:
                         yield from self._read_checked(file, name, stamp, moved)
-            yield Chunk(positions=self._note_missing(missing))
+            has_all = not self._has_ended and self._has_read_all()
+            self._has_ended |= has_all
+            yield Chunk(positions=self._note_missing(missing), ends_history=has_all)
             self._wait(_POLL_S)
+
+    def _has_read_all(self) -> bool:
+        """Whether a file was read and none is left. It looks again: more may have come meanwhile."""
+        done = {name: one.stamp for name, one in self._positions.items() if one.is_done}
+        return bool(done) and all(
+            done.get(name := path_text(path)) == Stamp.of(status)
+            or (not status.st_size and name in self._seen and self._has_settled(name))
+            for path, status in self._reading.pattern.find().items()
+        )
 
     def _note_stamps(self, stamps: dict[str, Stamp]) -> None:
         """Our own clock tells how long a file is unchanged: a file server's may be another."""

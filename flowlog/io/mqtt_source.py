@@ -54,6 +54,7 @@ def mqtt(
     if (ca or certificate) and not server.has_tls:
         raise ConfigError("ca= and certificate= are for TLS", hint="begin the URL with mqtts://")
     info = SourceInfo(
+        is_endless=True,
         description=f"{', '.join(filters)} at {server.host}:{server.port}",
         value=value,
         guarantee="at_least_once",

@@ -75,7 +75,13 @@ def tail(
         max_line_bytes=max_bytes,
         starts_at_end=start == "latest",
     )
-    info = SourceInfo(description=following.pattern.text, value=value, key=str, checks_values=True)
+    info = SourceInfo(
+        is_endless=True,
+        description=following.pattern.text,
+        value=value,
+        key=str,
+        checks_values=True,
+    )
     return _TailSource(info, following)
 
 

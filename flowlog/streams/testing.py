@@ -20,6 +20,7 @@ from flowlog.streams.connection.attached import attach, detach
 from flowlog.streams.connection.commands import HistoryEntry, Outcome, commands_of
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
+from flowlog.streams.control.connector_log import note_history_end
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.deprecated import warn_deprecated
@@ -32,6 +33,7 @@ from flowlog.streams.runnable import check_part
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.history import history_topics
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import clock_stops
 from flowlog.streams.topology.patterns import pattern_of
@@ -391,6 +393,14 @@ class TopologyTestDriver:
             self._worker.work(records)
             self._worker.commit()
         self._work()
+
+    def end_history(self) -> None:
+        """End the sources with `history=True`, so that the windows behind them can close."""
+        topology = self._worker.topology
+        for topic in history_topics(topology):
+            note_history_end(self._worker.admin, topology.app, topic)
+        self._worker.commit()
+        self.restart()
 
     def deploy(self, app: DeclaredApp, *, resources: Fakes | None = None) -> None:
         """Go on with changed code, on the same topics and state. Migrations and backfills run at once.

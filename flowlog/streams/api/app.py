@@ -303,6 +303,7 @@ class DeclaredApp:
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         on_error: OnError | None = None,
+        history: bool = False,
     ) -> Topic[K, V]: ...
     @overload
     def source(
@@ -313,6 +314,7 @@ class DeclaredApp:
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         on_error: OnError | None = None,
+        history: bool = False,
     ) -> SourceDecorator: ...
     def source(
         self,
@@ -323,6 +325,7 @@ class DeclaredApp:
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         on_error: OnError | None = None,
+        history: bool = False,
     ) -> Topic[Any, Any] | SourceDecorator:
         """Declare a topic that a source of `fl.io` fills, or decorate a generator function that does.
 
@@ -332,11 +335,13 @@ class DeclaredApp:
         Args:
             ts, partitions, config: as in `topic`.
             on_error: for a row that cannot be read; the app's policy unless given.
+            history: its records are old, and come in any order. No window closes before the source
+                has ended, and its topic keeps the records for ever.
         """
         from .connectors import SourceDecorator
 
         self._check_connector_name(name)
-        decorator = SourceDecorator(self, name, ts, partitions, config, on_error)
+        decorator = SourceDecorator(self, name, ts, partitions, config, on_error, history)
         return decorator if source is None else decorator.add(source)
 
     @property
@@ -533,6 +538,7 @@ class DeclaredApp:
         name: str | None = None,
         on_error: OnError | None = None,
         partitions: int | None = None,
+        backfill: bool = False,
     ) -> WindowedTableDecorator[K2, V]: ...
     @overload
     def table(
@@ -546,6 +552,7 @@ class DeclaredApp:
         idle_close: Duration | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> WindowedTableDecorator[K, V]: ...
     @overload
     def table(
@@ -589,6 +596,7 @@ class DeclaredApp:
         idle_close: Duration | None = None,
         on_error: OnError | None = None,
         partitions: int | None = None,
+        backfill: bool = False,
     ) -> WindowedTable[K2, R]: ...
     @overload
     def table(
@@ -602,6 +610,7 @@ class DeclaredApp:
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> WindowedTable[K, R]: ...
     @overload
     def table(

@@ -36,6 +36,8 @@ _SINK_TOPIC_CONFIG: Final = {
 }
 """Its records wait however long the target is away. The sink trims them, by `keep=`."""
 _DEFAULT_KEEP: Final = "7d"
+_HISTORY_CONFIG: Final = {"retention.ms": "-1"}
+"""Retention would delete old records at once, and a rebuild needs them again."""
 _PATH: Final = re.compile(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)+/?")
 _WORKER_PATHS: Final = (
     *("api", "console", "healthz", "livez", "login", "logout", "metrics", "readyz", "v1"),
@@ -52,6 +54,7 @@ class SourceDecorator:
     partitions: int | None
     config: Mapping[str, str] | None
     on_error: OnError | None
+    history: bool = False
 
     # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
@@ -78,6 +81,11 @@ class SourceDecorator:
         if not isinstance(source, Source):
             raise ConfigError(f"{source!r} is not a source", hint="as in fl.io.files(...)")
         app, info = self.app, source.info
+        if self.history and (info.is_endless or info.on_every_worker):
+            raise ConfigError(
+                f"source {self.name} never ends, so with history=True no window would ever close",
+                hint="read the history with another source, such as fl.io.files, and merge the two",
+            )
         if info.http_path:
             _check_path(app, info.http_path)
         topic = app.topic(
@@ -86,10 +94,12 @@ class SourceDecorator:
             value=info.value,
             ts=self.ts,
             partitions=self.partitions,
-            config=self.config,
+            config={**_HISTORY_CONFIG, **(self.config or {})} if self.history else self.config,
         )
         on_error = policies.checked(self.on_error or app.on_error)
-        declared = DeclaredSource(app=app.name, topic=topic, source=source, on_error=on_error)
+        declared = DeclaredSource(
+            app=app.name, topic=topic, source=source, on_error=on_error, is_history=self.history
+        )
         checked_name(declared.positions_topic, "topic")
         app._add_connector(declared)
         return topic
@@ -114,6 +124,7 @@ def add_connector_sink(
     name: str | None,
     on_error: OnError | None,
     keep: Duration | None,
+    backfill: bool,
 ) -> None:
     """Implement `stream.to(sink)`. Anything but a topic is first written to a topic of the sink's own."""
     if not isinstance(sink, Sink):
@@ -139,6 +150,7 @@ def add_connector_sink(
         topic = app._sink_topic(checked_name(sink_topic(app.name, name), "topic"), node)
         topic.config = dict(_SINK_TOPIC_CONFIG)
         writer = add_sink(node, topic)
+        writer.backfill = backfill and not stream._is_table
         if stream._is_table and isinstance(node, StoreNode):
             table, writer.feeds_table_sink = node, True
     app._add_connector(

@@ -106,17 +106,18 @@ class StreamLike(Generic[K, V]):
             on_error: for a row that a sink cannot write; the app's policy unless given.
             keep: how long the cluster keeps results after a sink has written them, so that a
                 restored target can catch up; "7d" unless given.
-            backfill: if the output is added to a table that has rows, it first gets those rows.
+            backfill: if the output is added to an app that has run, it first gets a table's rows, or
+                a stream's earlier results. For a stream, the output must be a sink.
         """
-        if backfill and not self._is_table:
-            raise ConfigError("backfill= is for the output of a table")
+        if backfill and not self._is_table and isinstance(topic, str | Topic):
+            raise ConfigError("backfill= is for a sink, or for the output of a table")
         if not isinstance(topic, str | Topic):
-            self._app._add_sink(self, topic, name=name, on_error=on_error, keep=keep)
+            self._app._add_sink(self, topic, name=name, on_error=on_error, keep=keep, backfill=backfill)
         elif name is not None or on_error is not None or keep is not None:
             raise ConfigError("keep=, name= and on_error= are for a sink, not for a topic")
         else:
             add_sink(self._as_node(), self._app._sink_topic(topic, self._as_node()))
-        if backfill and isinstance(table := self._as_node(), StoreNode):
+        if backfill and self._is_table and isinstance(table := self._as_node(), StoreNode):
             table.backfilled_outputs.add(table.sink_topics[-1].name)
         self._app._changed()
         return self
@@ -213,6 +214,7 @@ class StreamLike(Generic[K, V]):
         emit: EmitOption = "update",
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
+        backfill: bool = False,
     ) -> WindowedTable[K, int]: ...
     def count(
         self,

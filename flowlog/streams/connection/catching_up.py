@@ -19,6 +19,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.logs import VersionLog, read_definitions
 from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.control.state_changes import unfinished_walks
+from flowlog.streams.control.history_checks import open_histories, unpassed_histories
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
@@ -26,6 +27,7 @@ from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.history import history_topics
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.row_paths import has_walks
@@ -88,6 +90,7 @@ class CatchUp:
         self._until(self._missing_topics)
         self._until(self._walk)
         self._until(self._backfill)
+        self._until(self._history)
         writes = self._writes()
         topics, passed = set(writes), Offsets()
         commands = {one.commands for one in self._topology.aggregate_topics()}
@@ -185,6 +188,14 @@ class CatchUp:
                 if not position.has_filled(name):
                     return f"the backfill of {name} from {Partition(topic, number)}"
         return ""
+
+    def _history(self) -> str:
+        """It does not wait for a source, but for the windows that close once all have ended."""
+        topology, view = self._topology, self._view
+        if not history_topics(topology) or open_histories(view, topology):
+            return ""
+        left = unpassed_histories(topology, view.positions(topology.app))
+        return f"the history of {min(left)}" if left else ""
 
     def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
         self._committed |= self._commits(self._topology.app, ends)

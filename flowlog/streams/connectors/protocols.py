@@ -74,6 +74,7 @@ class SourceInfo:
         each, as `send` does.
     http_path: it takes the requests for this path of the worker's HTTP port; see `SourceRun.serve`.
     checks_senders: it authenticates those requests, so they do not need the port's token.
+    is_endless: it never returns or sets `Chunk.ends_history`, so `history=True` is refused.
     """
 
     description: str
@@ -85,6 +86,7 @@ class SourceInfo:
     checks_values: bool = False
     http_path: str = ""
     checks_senders: bool = False
+    is_endless: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +110,8 @@ class Chunk(Generic[K, V]):
     positions: those that have changed, by a name such as a file's. Any JSON; None forgets one.
     has_more: the next chunk is ready at once, so it may share this one's transaction.
     on_commit: called once the chunk is committed, before the next one is asked for unless `has_more`.
+    ends_history: all old records have been yielded. For `history=True` in a source that goes on; a
+        return, or the end of a snapshot, says the same.
     """
 
     records: Sequence[V | Rec[K, V] | Rec[K, None]] = ()
@@ -115,6 +119,7 @@ class Chunk(Generic[K, V]):
     bad_rows: Sequence[BadRow] = ()
     has_more: bool = False
     on_commit: Callable[[], None] | None = None
+    ends_history: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

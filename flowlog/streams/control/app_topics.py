@@ -21,6 +21,7 @@ from flowlog.streams.topology.row_paths import migrations_id
 from flowlog.streams.topology.topology import Topology
 
 from .creating import RECHECK_AFTER_S, wait_for_ids
+from .history_checks import history_problems, retention_risks, unpassed_histories
 from .logs import read_definitions, record_definition
 from .matches import may_pass
 from .new_failures import prepare_failure_topic
@@ -56,8 +57,14 @@ class AppTopics:
     ) -> None:
         """Check that the app fits what it has stored, create its missing topics, and log its definition."""
         inventory = check_start(admin, topology)
+        for problem in history_problems(admin, topology, is_live=is_live):
+            raise problem
         self.counts = prepare_topics(admin, topology, partitions=partitions)
         """The partition counts; updated in place."""
+        for risk in retention_risks(
+            admin, topology, unpassed_histories(topology, inventory.positions)
+        ):
+            log.warning("%s: %s", topology.app, risk)
         self.topology = topology = replace(topology, sorted_before=inventory.sorted_topics)
         """The app, with what earlier runs have decided for it."""
         self.cluster_id = admin.describe_cluster().cluster_id

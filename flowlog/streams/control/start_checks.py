@@ -34,6 +34,7 @@ from flowlog.streams.topology.topology import (
     internal_partition_counts,
 )
 
+from .history_checks import late_histories
 from .inventory import Inventory
 from .state_changes import event_problems, migrated_tables, row_problems
 
@@ -88,8 +89,9 @@ def late_sinks(topology: Topology, inventory: Inventory) -> Iterator[str]:
     for sink in topology.connectors if inventory.positions else ():
         if (
             sink.kind == "sink"
-            and sink.owns_topic
             and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
+            and sink.node is not None
+            and not backfills(sink.node)
             and sink.topic.name not in inventory.partition_counts
         ):
             lacking = (
@@ -160,6 +162,7 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
     yield from _added(topology, inventory)
     yield from _not_backfilled(topology, inventory)
     yield from _backfills_without_end(topology, inventory)
+    yield from late_histories(topology, inventory)
     yield from _changed(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):

@@ -32,6 +32,9 @@ _DELETED: Final = (
     "%s: offsets %d to %d of %s are deleted, so the backfill of %s lacks these records."
     " Check the topic's retention"
 )
+_COMPACTED: Final = (
+    "%s: %s is compacted, so the backfill of %s may get only the last record of each key"
+)
 
 
 class Backfiller:
@@ -109,8 +112,7 @@ class Backfiller:
             if (offset := max(one.offset, held.start)) < end:
                 offsets[part] = offset
                 if not one.offset:
-                    names = ", ".join(one.targets)
-                    log.info("%s: backfills %s from %s", task.app, names, Partition(*part))
+                    self._note_start(task, Partition(*part))
             task.backfills.set_range(offset, end)
         return offsets
 
@@ -119,6 +121,13 @@ class Backfiller:
         if one.offset < start_offset:
             place, names = Partition(*task.backfills.part), ", ".join(one.targets)
             log.warning(_DELETED, task.app, one.offset, start_offset - 1, place, names)
+            task.backfills.note_deleted(start_offset)
+
+    def _note_start(self, task: Task, part: Partition) -> None:
+        names = ", ".join(task.backfills.pending[0].targets)
+        log.info("%s: backfills %s from %s", task.app, names, part)
+        if "compact" in self._links.admin.topic_settings(part.topic).get("cleanup.policy", ""):
+            log.warning(_COMPACTED, task.app, part, names)
 
     def _give(self, task: Task, part: TopicPart, messages: Sequence[Any], seen_end: int) -> None:
         one, place = task.backfills.pending[0], Partition(*part)

@@ -41,7 +41,7 @@ class LockstepLoop(TaskLoop):
             return 0.0
         if any(map(self._walker.has_work, tasks)):
             return 0.0 if self._walker.is_busy else self.begin_pause()
-        if any(task.backfills.pending for task in tasks):
+        if any(task.backfills.pending or task.history.ends for task in tasks):
             return 0.0 if self._backfiller.is_reading else self.begin_pause()
         if any((time := task.progress.upstream.time) and time.is_any_settling for task in tasks):
             return self.begin_pause()

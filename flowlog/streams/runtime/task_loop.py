@@ -14,6 +14,7 @@ from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .backfiller import Backfiller
 from .committer import REDONE, Committer
+from .history_watch import HistoryWatch
 from .intake import Intake
 from .links import Links
 from .membership import Membership
@@ -62,6 +63,7 @@ class TaskLoop:
         self._timekeeper = timekeeper
         self._committer = committer
         self._backfiller = backfiller
+        self._histories = HistoryWatch(links)
         self._replays = replays
         self._walker = walker
         self._commit_interval_s = commit_interval_s
@@ -93,6 +95,7 @@ class TaskLoop:
                 self._replays.run(self._tasks_to_run())
             self._work()
             self._backfiller.follow(self._tasks.running.values())
+            self._histories.follow(self._tasks.running.values())
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._check_time()
             self._maybe_commit(is_behind=is_behind)

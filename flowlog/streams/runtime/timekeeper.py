@@ -90,7 +90,8 @@ class Timekeeper:
             if task.calls.is_ahead:
                 task.progress.note_alive()
             self._check(task, now_s, conditions)
-            if guard.drain_request and not task.calls.is_waiting:
+            # A new version must close the windows of a history before it may write results.
+            if guard.drain_request and not (task.calls.is_waiting or task.history.is_holding):
                 task.progress.finish(guard.drain_request, now_s)
 
     def _check(self, task: Task, now_s: float, conditions: Conditions) -> None:

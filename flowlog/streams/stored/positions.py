@@ -30,10 +30,11 @@ NOTHING_READ: Final = "flowlog: nothing read yet"
 class Backfill(msgspec.Struct, frozen=True, array_like=True):
     """The records of a topic that new tables still lack; see `tasks.backfills`.
 
-    targets: the names of these tables, or of the repartition topics before them.
+    targets: the names of these tables, or of the repartition topics before them, or of sinks' topics.
         An aggregate is the target of the records that a repartitioning has left behind.
     partition: the one that has the records, among those of other tasks; -1 for the task's own.
         For a routed topic, it is a partition of the input.
+    time_ms: the stream time of these records, for tables with windows or a `ttl`.
     """
 
     topic: str
@@ -41,6 +42,7 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
     offset: int
     end_offset: int
     partition: int = -1
+    time_ms: int = -1
 
 
 class RowCursor(msgspec.Struct, frozen=True, array_like=True):
@@ -102,6 +104,10 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     backfills: those that are not complete.
     routed: by routed topic, see `RoutedInput.input_offsets`.
     placement: the number of the app's `Placement`.
+    backfilled: the whole range of each backfill, complete or not. Replays of earlier dead letters
+        from that range leave its targets out.
+    sinks: the topics of its sinks that have, or had, `backfill=True`.
+    histories: by source with `history=True`, whether the task has had all its records.
     commit_number: increases with each of the task's commits, and jumps when the task starts.
     jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
     offset: the one that was committed with it; tools may change that and keep the metadata.
@@ -132,6 +138,9 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     backfills: tuple[Backfill, ...] = msgspec.field(default=(), name="b")
     routed: dict[str, dict[int, int]] = msgspec.field(default_factory=dict, name="ro")
     placement: int = msgspec.field(default=0, name="pl")
+    backfilled: tuple[Backfill, ...] = msgspec.field(default=(), name="bd")
+    sinks: tuple[str, ...] = msgspec.field(default=(), name="bs")
+    histories: dict[str, bool] = msgspec.field(default_factory=dict, name="hs")
     commit_number: int = msgspec.field(default=0, name="n")
     jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")
     offset: int = msgspec.field(default=-1, name="x")
@@ -151,7 +160,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         """Whether the task has this table or writes this repartition topic, and owes it no backfill."""
         if target in self.sent and (self.walks or self.backfills):
             return False  # The rows of a table may still go there.
-        is_known = target in self.stores or target in self.sent
+        is_known = target in self.stores or target in self.sent or target in self.sinks
         return is_known and not any(target in one.targets for one in self.backfills)
 
     def lacks(self, commit_number: int) -> bool:

@@ -1,7 +1,7 @@
-"""The way from a topic to the tables with `backfill=True`: what it may be, and its code.
+"""The way from a topic to the tables and sinks with `backfill=True`: what it may be, and its code.
 
-A *target* is where that way ends in one task: the table, or the repartition topic before it. It goes by
-its name.
+A *target* is where that way ends in one task: the table, the repartition topic before it, or the
+sink's topic. It goes by its name.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ from typing import Any
 
 from flowlog.streams.errors import TopologyError
 
+from .delays import timed_steps
 from .fuse import Fuser
-from .nodes import DeciderNode, ForeignKeyJoinNode, MapNode, Node, SourceNode, StoreNode
+from .nodes import DeciderNode, ForeignKeyJoinNode, MapNode, Node, SinkNode, SourceNode, StoreNode
 from .rekeying import leads_to_state
+from .replay import routes
 from .segment import Segment
 from .topics import Topic, TopicPattern
 from .topology import Source, SubTopology, Topology
@@ -36,8 +38,8 @@ class Path:
 
 
 def backfills(node: Node) -> bool:
-    """Whether it is a table with `backfill=True`."""
-    return isinstance(node, StoreNode) and node.backfill
+    """Whether it is a table, or the sink of a stream, with `backfill=True`."""
+    return isinstance(node, StoreNode | SinkNode) and node.backfill
 
 
 def is_backfilled(node: Node) -> bool:
@@ -83,7 +85,7 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
     assert origin is not None, source.topic.name
 
     def pruned(node: Node) -> Node | None:
-        if isinstance(node, StoreNode) and node is not origin:
+        if isinstance(node, StoreNode | SinkNode) and node is not origin:
             return node if node in targets else None
         own = copy(node)
         own.children = []
@@ -102,8 +104,11 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
     assert root is not None, names
     has_marks = any(one.is_repartition for one in sub_topology.sources)
     fuser = Fuser(f"backfill {source.topic.name}", repartitions, has_marks=has_marks)
+    fuser.skips_old_events = False
     if isinstance(root, SourceNode):
-        return Path(origin, fuser.fuse_source(root, moves_time=False), frozenset(shared))
+        # Where marks move the time, it stands still until the end, and no record is late.
+        moves_time = not has_marks and any(node.depends_on_time for node in targets)
+        return Path(origin, fuser.fuse_source(root, moves_time=moves_time), frozenset(shared))
     return Path(origin, fuser.fuse_results(root), frozenset(shared))
 
 
@@ -123,6 +128,21 @@ def check_backfills(topology: Topology) -> None:
                 hint="leave out backfill=True; to compute it from the first record, raise the app's"
                 " version= and run flowlog app rebuild",
             )
+    for part in topology.sub_topologies:
+        for source in part.sources:
+            for sink, _ in routes(part, [source.node]):
+                if isinstance(sink, SinkNode) and backfills(sink):
+                    _check_sink(sink, source, written)
+
+
+def _check_sink(sink: SinkNode, source: Source, written: Collection[Node]) -> None:
+    reason = "it is behind a repartition topic" if source.is_repartition else None
+    if reason := next(_obstacles_before(sink, written, is_repartitioned=False), reason):
+        raise TopologyError(
+            f"the sink of {sink.parents[0].name} cannot be backfilled: {reason}",
+            code="CANNOT_BACKFILL",
+            hint="leave out backfill=True; after flowlog app reset, all results are written again",
+        )
 
 
 def _starts_from_rows(table: StoreNode) -> bool:
@@ -151,7 +171,10 @@ def _obstacles(
     sub_topology: SubTopology, table: StoreNode, written: Collection[Node]
 ) -> Iterator[str]:
     if table.window is not None or table.ttl_ms is not None:
-        yield "the time of its earlier windows or rows has passed"
+        if len(_origins(table)) > 1:
+            yield "it would not get the records of several topics in the order of time"
+        if later := next(timed_steps(table.children), None):
+            yield f"its earlier results would be late for {later.name}"
     yield from _obstacles_before(table, written, is_repartitioned=False)
     sources = sub_topology.sources
     feeding = [one for one in sources if table.name in targets_of(sub_topology, one)]
@@ -185,6 +208,12 @@ def _obstacles_before(
         yield from _obstacles_before(step, written, is_repartitioned=is_repartitioned or crosses)
 
 
+def _origins(node: Node) -> set[Node]:
+    if isinstance(node, SourceNode | DeciderNode):
+        return {node}
+    return {origin for parent in node.parents for origin in _origins(parent)}
+
+
 def _others(steps: Iterator[Node]) -> Iterator[Node]:
     """Those of these steps, and of the ones after them, that are not on the way to a backfill."""
     for step in steps:
@@ -195,7 +224,7 @@ def _others(steps: Iterator[Node]) -> Iterator[Node]:
 
 
 def _leads_to_backfill(node: Node) -> bool:
-    if isinstance(node, StoreNode):
+    if isinstance(node, StoreNode | SinkNode):
         return backfills(node)
     return any(map(_leads_to_backfill, node.children))
 

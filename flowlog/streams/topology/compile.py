@@ -26,6 +26,7 @@ from .delays import (
     output_delay_ms,
 )
 from .fuse import Fuser
+from .history import check_histories
 from .lookups import update_joined_tables_at_once
 from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, dlq_topic, repartition_topic
@@ -122,9 +123,12 @@ def compile_topology(
             for number, part in enumerate(parts)
         )
 
-    draft = Topology(app, on_error, cut(), (), ())  # loops show only now
+    draft = Topology(
+        app, on_error, cut(), (), (), connectors=tuple(connectors)
+    )  # loops show only now
     check_loops(draft)
     check_backfills(draft)
+    check_histories(draft)
     for sub_topology in draft.sub_topologies:
         check_idle_close(sub_topology.stores)
     histories = _add_histories(late_joins(draft))

@@ -28,6 +28,7 @@ class DeclaredSource:
     topic: Topic[Any, Any]
     source: Source[Any, Any]
     on_error: OnError
+    is_history: bool = False
 
     @property
     def info(self) -> SourceInfo:

@@ -83,6 +83,9 @@ _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 class Fuser(CodeWriter):
     """Writes the code of one segment."""
 
+    skips_old_events = True
+    """Whether an aggregate's replayed events go only to the branches with state."""
+
     def __init__(self, name: str, repartitions: Repartitions, *, has_marks: bool = False) -> None:
         """`has_marks`: among the task's inputs are repartition topics, whose marks move its time."""
         super().__init__(name, _GLOBALS)
@@ -275,7 +278,7 @@ class Fuser(CodeWriter):
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
             with self._on_exception(self._fail if later else None):
-                if node.replays and not has_state(child):
+                if node.replays and self.skips_old_events and not has_state(child):
                     self._open(f"if not {self._constant('is_replayed', is_replayed)}(message):")
                 self._child(child, replace(cursor, is_shared=is_shared))
 

@@ -345,7 +345,7 @@ class Grown:
     by: int
 
 
-def sums(*, is_later):
+def sums(*, is_later, has_sink=False):
     """The later version has two projections, and another class of events."""
     app = fl.App("sums")
     totals = app.aggregate("totals", state=int)
@@ -373,6 +373,8 @@ def sums(*, is_later):
         return Grown(old.number)
 
     totals.events.count(name="seen")
+    if has_sink:
+        totals.events.to(fl.io.http("http://127.0.0.1/unused"), name="out", backfill=True)
     if is_later:
         totals.upcast(upcast)
         app.table(totals.events, name="lists", backfill=True)(collect)
@@ -456,8 +458,11 @@ def abs_of(number: int) -> int:
 @pytest.mark.parametrize(
     ("source", "options", "said"),
     [
-        (lambda app, numbers: numbers, {"window": fl.tumbling("1m")}, "has passed"),
-        (lambda app, numbers: numbers, {"ttl": "1m"}, "has passed"),
+        (
+            lambda app, n: by_rest(n.merge(app.topic("b", value=int))),
+            {"ttl": "1m"},
+            "several topics",
+        ),
         (lambda app, numbers: app.stream(numbers)(fetch), {}, "fetch is async"),
         (lambda app, numbers: app.stream(numbers)(manage), {}, "manage sends"),
         (lambda app, numbers: by_rest(app.topics_matching("n.*x", value=int)), {}, "a pattern"),
@@ -535,3 +540,101 @@ def test_offsets_that_a_tool_has_set_do_not_skip_a_backfill_silently(table):
     existing = inventory(5, f"shop-{table}-changelog")
     assert list(problems(topology, existing)) == []
     assert any(f"backfill of {table}" in doubt for doubt in doubts(topology, existing))
+
+
+# Windows and sinks
+
+
+def timed(kind, *, is_rekeyed, has_table=True):
+    app = fl.App("shop")
+    numbers = app.topic("numbers", value=int, ts=lambda number: 10**12 + number * 1000)
+    numbers.count(name="seen", window=fl.tumbling("10s"), emit="close").to("old")
+    source = by_rest(numbers) if is_rekeyed and has_table else numbers
+    if has_table and kind == "ttl":
+        app.table(source, agg=fl.agg(n=fl.count()), name="new", ttl="8s", backfill=True).to("out")
+    elif has_table:
+        source.count(name="new", window=kind, emit="close", backfill=True).to("out")
+    return app
+
+
+WINDOWS = (
+    fl.tumbling("10s"),
+    "ttl",
+    fl.session("4s"),
+    fl.hopping("9s", every="3s"),
+    fl.sliding("5s"),
+)
+
+
+@pytest.mark.parametrize("seed", seeds(3, 20))
+def test_backfilled_windows_equal_those_of_an_app_that_always_had_them(seed):
+    kind, is_rekeyed, chosen = WINDOWS[seed % 5], seed % 4 >= 2, random.Random(seed)
+    # Behind a new key, it depends on the other partitions whether a record is late.
+    delays = (0,) if is_rekeyed else (0, 0, 0, 0, 30)
+    records = [(chosen.choice(KEYS), n - chosen.choice(delays)) for n in range(120)]
+    records += [(key, 121) for key in KEYS]
+
+    def results(*, is_added):
+        world = World(seed)
+        world.deploy(timed(kind, is_rekeyed=is_rekeyed, has_table=not is_added))
+        for record in records[:100]:
+            world.write("numbers", *record)
+        world.settle()
+        world.deploy(timed(kind, is_rekeyed=is_rekeyed))
+        for record in records[100:]:
+            world.write("numbers", *record)
+        world.fault_rate = 0.08 * is_added
+        world.step(25)
+        world.settle()
+        world.step(20)
+        old, new = ([(m.key(), m.value()) for m in world.cluster.read(t)] for t in ("old", "out"))
+        return sorted(old), world.served("new") if kind == "ttl" else sorted(new)
+
+    expected = results(is_added=False)
+    assert all(expected)
+    assert results(is_added=True) == expected
+
+
+def with_sink(*, backfill=True):
+    app = shop()
+    odd = app.topics["numbers"].filter(lambda number: number % 2, name="odd")
+    odd.to(fl.io.http("http://127.0.0.1/unused"), name="out", backfill=backfill)
+    return app
+
+
+@pytest.mark.parametrize("seed", seeds(1, 8))
+def test_a_new_sink_gets_each_earlier_result_once(seed):
+    world = Shop(seed)
+    for backfill in True, False, True:
+        world.deploy(with_sink(backfill=backfill), count=2)
+        world.fault_rate = 0.04
+        world.add(5)
+        world.step(12)
+        world.settle()
+    assert sorted(map(int, world.values("shop-out-sink"))) == [*range(1, 76, 2)]
+    assert len(world.values("doubles")) == 75
+
+
+def test_a_sink_that_has_results_is_not_backfilled():
+    with with_sink(backfill=False).test() as t:
+        t.send("numbers", 1, key="a")
+        with pytest.raises(StateError, match="has had results already"):
+            t.deploy(with_sink())
+
+
+def test_a_new_sink_gets_the_earlier_events():
+    world = World()
+    for number in 1, 2:
+        world.deploy(sums(is_later=False, has_sink=number == 2))
+        world.write("sums-totals-commands", "a", {"type": "Add", "number": number})
+        world.settle()
+    assert [json.loads(one)["number"] for one in world.values("sums-out-sink")] == [1, 2]
+    assert world.values("notes") == [b"1", b"2"]
+
+
+def test_compacted_input_is_reported(caplog):
+    world = Shop(count=3)
+    world.cluster.settings["numbers"]["cleanup.policy"] = "compact"
+    world.deploy(shop("counts"))
+    world.settle()
+    assert "is compacted, so the backfill of counts" in caplog.text

@@ -11,7 +11,14 @@ from typing import Any, Final
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connection.sending import encode_checked
-from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
+from flowlog.streams.connectors.protocols import (
+    SNAPSHOT_POSITION,
+    BadRow,
+    Chunk,
+    ConnectorError,
+    SourceRun,
+)
+from flowlog.streams.control.connector_log import note_history_end
 from flowlog.streams.control.type_log import SourceTypePublisher
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
@@ -71,6 +78,7 @@ class _SourceWriter:
         """When the open transaction began."""
         self._record_count = self._bad_count = 0
         self._callbacks: list[Callable[[], None]] = []
+        self._has_open_history = source.is_history
 
     def run(self, endpoint: Endpoint) -> Work:
         if self._source.info.on_every_worker:
@@ -108,11 +116,24 @@ class _SourceWriter:
                 if is_old or not chunk.has_more:
                     self._commit()
                     self._status.state, self._status.error = "running", ""
+                has_snapshot = (
+                    SNAPSHOT_POSITION in positions or SNAPSHOT_POSITION in chunk.positions
+                )
+                if chunk.ends_history or (source.info.has_snapshot and has_snapshot):
+                    self._end_history()
                 yield from turn.pause(0)
                 if turn.is_over:
                     break
+            if not turn.is_over:  # Otherwise it may have returned because it has to stop.
+                self._end_history()
             if not turn.is_revoked:
                 self._commit()
+
+    def _end_history(self) -> None:
+        if self._has_open_history:
+            self._commit()
+            note_history_end(self._turn.admin, self._source.app, self._source.name)
+            self._has_open_history = False
 
     def _send(self, chunk: Chunk[Any, Any]) -> None:
         if chunk.on_commit is not None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from flowlog.streams.control.history_checks import history_problems
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.start_checks import problems
 from flowlog.streams.control.topics import prepare_topics
@@ -153,6 +154,8 @@ class LockstepWorker:
         self.commit()
         topology = replace(topology, pattern_partitions=self._app.partitions)
         for problem in problems(topology, take_inventory(self.admin, topology.app, topology)):
+            raise problem
+        for problem in history_problems(self.admin, topology, is_live=True):
             raise problem
         self.crash()
         self._app = replace(self._app, compiled=topology)

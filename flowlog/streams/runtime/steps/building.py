@@ -78,7 +78,7 @@ class OperatorStages:
         """What the step needs from the task."""
         pipeline = self._pipeline
         return self._context(
-            now_ms=delayed_ms(pipeline.stream_time_ms, self._delays_ms[node]),
+            now_ms=delayed_ms(pipeline.time_of(node), self._delays_ms[node]),
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
             on_failure=pipeline.writer.on_failure(node),
             send=partial(pipeline.writer.send, node),

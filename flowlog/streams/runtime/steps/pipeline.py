@@ -55,6 +55,7 @@ class Pipeline:
         *,
         stores: Mapping[str, Store],
         stream_time_ms: int,
+        held_times: Mapping[Node, int],
         expects_records: Callable[[], bool],
     ) -> None:
         """`expects_records`: whether records in flight may still need a table's current rows."""
@@ -64,6 +65,7 @@ class Pipeline:
         self.stores = stores
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
+        self._held_times = held_times
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(
@@ -88,6 +90,7 @@ class Pipeline:
             else self._operators.of(stage.node)
             for stage in sub_topology.stages
         }
+        self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
@@ -147,6 +150,16 @@ class Pipeline:
 
     # Work
 
+    def hold_times(self, held_times: Mapping[Node, int]) -> None:
+        """Keep these steps at earlier times than the task's; the others follow stream time again."""
+        self._held_times = held_times
+        for stage in self._operators:
+            stage.held_ms = held_times.get(stage.node)
+
+    def time_of(self, node: Node) -> int:
+        """The stream time that a step sees."""
+        return min(self.stream_time_ms, self._held_times.get(node, self.stream_time_ms))
+
     def run(self, topic: str, messages: Sequence[Any]) -> None:
         """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
         run = self._runs[topic]
@@ -186,7 +199,7 @@ class Pipeline:
     def fire_wall_timers(self, until_ms: int, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
         for stage in self._operators:
-            if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
+            if count := stage.fire_wall_timers(until_ms, self.time_of(stage.node), limit):
                 if not any(source.is_repartition for source in self.sub_topology.sources):
                     self.stream_time_ms = max(self.stream_time_ms, stage.operator.fired_ms)
                 self.process_stages()
@@ -257,7 +270,7 @@ class Pipeline:
             changes = self._flushed.pop(stage.node.name, Flushed()).changes
             if stage.node.has_store:
                 store = self.stores[stage.node.name]
-                time_ms = stage.now_ms if stage.node.has_windows else self.stream_time_ms
+                time_ms = stage.now_ms if stage.node.has_windows else self.time_of(stage.node)
                 before = store.position()
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if changes or position != before:

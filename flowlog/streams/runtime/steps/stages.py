@@ -56,6 +56,8 @@ class OperatorStage:
         self.operator = node.build(context)
         self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
         self.now_ms = context.now_ms
+        self.held_ms: int | None = None
+        """A stream time that it does not get beyond, while it takes earlier records."""
         self._then = node.emitter(then)
         self._delay_ms = delay_ms
         self._late = late
@@ -65,6 +67,10 @@ class OperatorStage:
         self._row_bytes = USUAL_ROW_BYTES
 
     def process(self, stream_time_ms: int) -> None:
+        if (held_ms := self.held_ms) is not None:
+            stream_time_ms = min(stream_time_ms, held_ms)
+            for rows in self.inputs:
+                rows[:] = [(*row[:4], min(row[4], held_ms), *row[5:]) for row in rows]
         if self._delay_ms is None:
             self.now_ms = stream_time_ms
         operator = self.operator
@@ -103,6 +109,8 @@ class OperatorStage:
         Raises:
             NotStorableError: a function gave a state that does not fit its annotation.
         """
+        if self.held_ms is not None:
+            stream_time_ms = min(stream_time_ms, self.held_ms)
         if self._delay_ms is not None:
             self.now_ms = delayed_ms(stream_time_ms, self._delay_ms)
             self.process(stream_time_ms)

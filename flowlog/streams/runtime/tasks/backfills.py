@@ -24,13 +24,16 @@ from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.topology.backfill import (
     Path,
+    backfills,
     compile_path,
     is_backfilled,
     origin_of,
     targets_of,
 )
+from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import DeciderNode, Node
 from flowlog.streams.topology.placement import earlier_partitions
+from flowlog.streams.topology.replay import routes
 from flowlog.streams.topology.topology import Source
 
 if TYPE_CHECKING:
@@ -45,7 +48,7 @@ class Backfills:
     def __init__(
         self, task: Task, around: Surroundings, last: TaskPosition, time_arguments: TimeArguments
     ) -> None:
-        """Find the backfills that are due.
+        """Find the backfills that are due. Call `note_change` once the task has its steps.
 
         Raises:
             StateError: a table cannot get each earlier record once.
@@ -54,13 +57,19 @@ class Backfills:
         self._time_arguments = time_arguments
         self._sources = {s.topic.name: s for s in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
-        self.pending = [*self._resumed(last), *self._new(last), *self._inherited(last)]
+        steps = routes(task.sub_topology, [one.node for one in self._sources.values()])
+        writers = {node for node, _ in steps if node.written_topic}
+        self.sinks = tuple(sorted(n.name for n in writers if backfills(n) or n.name in last.sinks))
+        """See `TaskPosition.sinks`."""
+        new = list(self._new(last))
+        self.ranges = (*self._still_present(last.backfilled), *self._ranges_of(new))
+        """See `TaskPosition.backfilled`."""
+        self.pending = [*self._resumed(last), *new, *self._inherited(last)]
         """The first one is running."""
         self.incomplete: frozenset[str] = frozenset()
         """The tables that must not be queried, as of the last commit."""
         self.holds_input = False
         """Whether the task reads earlier records, and so processes no new ones."""
-        self._note_change()
         self.written()
 
     @property
@@ -85,7 +94,7 @@ class Backfills:
         if offset >= end_offset:
             del self.pending[0]
             self._run = None
-            self._note_change()
+            self.note_change()
 
     def process(self, messages: Sequence[Any]) -> None:
         """Run the next messages of the running backfill.
@@ -106,16 +115,42 @@ class Backfills:
             self._run = self._bind(self.pending[0])
         pipeline = self._task.pipeline
         time_ms = pipeline.stream_time_ms
-        self._run(messages)
-        pipeline.stream_time_ms = time_ms
+        pipeline.stream_time_ms = self.pending[0].time_ms
+        try:
+            self._run(messages)
+            if not self._task.history.passed:  # A history's records come in any order.
+                self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
+        finally:
+            pipeline.stream_time_ms = time_ms
+        pipeline.hold_times(self._task.held_times())
         pipeline.process_stages()
 
-    def _note_change(self) -> None:
-        read = [
-            one
+    def note_deleted(self, start_offset: int) -> None:
+        """The running backfill does not get the records from its offset up to this one."""
+        lost, ranges = self.pending[0], list[Backfill]()
+        for one in self.ranges:
+            if (one.topic, one.targets) == (lost.topic, lost.targets):
+                ranges.append(replace(one, end_offset=min(one.end_offset, lost.offset)))
+                ranges.append(replace(one, offset=max(one.offset, start_offset)))
+            else:
+                ranges.append(one)
+        self.ranges = tuple(one for one in ranges if one.offset < one.end_offset)
+
+    def held_times(self) -> dict[Node, int]:
+        """The new steps that depend on time, with the time that their backfill has reached."""
+        return {
+            node: one.time_ms
             for one in self.pending
-            if one.partition >= 0 or not self._sources[one.topic].is_repartition
-        ]
+            if not self._sources[one.topic].is_repartition
+            for node in self._task.sub_topology.stores
+            if (node.depends_on_time or node.window_of_rows) and _follows(node, set(one.targets))
+            if is_backfilled(node)
+        }
+
+    def note_change(self) -> None:
+        """Tell the task's steps and marks which backfills are left."""
+        self._task.pipeline.hold_times(self._task.held_times())
+        read = [one for one in self.pending if one.partition >= 0 or not self._sources[one.topic].is_repartition]
         self.holds_input = bool(read)
         self._task.progress.marks.backfilled = {name for one in read for name in one.targets}
         if any(map(self._is_inherited, read)):
@@ -143,24 +178,36 @@ class Backfills:
             for number in earlier_partitions(self._task.partition, count):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
 
-    def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
+    def _still_present(self, found: Sequence[Backfill]) -> Iterator[Backfill]:
         task = self._task
-        present = {*task.stores, *task.progress.marks.sent}
-        for one in last.backfills:
+        present = {*task.stores, *self.sinks, *(w.topic.name for w in task.sub_topology.writes)}
+        for one in found:
             names = tuple(name for name in one.targets if name in present)
-            if not names or one.topic not in task.topics or self._is_inherited(one):
-                continue
-            if unknown := set(names) - self._targets(self._sources[one.topic]).keys():
+            if names and one.topic in task.topics and not self._is_inherited(one):
+                yield replace(one, targets=names)
+
+    def _ranges_of(self, new: Sequence[Backfill]) -> Iterator[Backfill]:
+        for one in new:
+            if one.end_offset != END_UNKNOWN:
+                yield one
+            elif not self._sources[one.topic].is_repartition:
+                # The dead letter of a new event names the offset of its command.
+                read = self._task.committed_offsets.items()
+                yield from (Backfill(topic, one.targets, 0, end) for topic, end in read if end)
+
+    def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
+        for one in self._still_present(last.backfills):
+            if unknown := set(one.targets) - self._targets(self._sources[one.topic]).keys():
                 raise StateError(
                     f"the backfill of {min(unknown)} from {one.topic} is not complete",
                     code="CANNOT_BACKFILL",
                     hint="keep backfill=True until it is; or raise the app's version= and run"
                     " flowlog app rebuild",
                 )
-            yield replace(one, targets=names)
+            yield one
 
     def _new(self, last: TaskPosition) -> Iterator[Backfill]:
-        task, known = self._task, {*last.stores, *last.sent}
+        task, known = self._task, {*last.stores, *last.sent, *last.sinks}
         for topic in task.topics:
             source = self._sources[topic]
             names = tuple(sorted(self._targets(source).keys() - known))
@@ -188,7 +235,7 @@ class Backfills:
     def _checked_empty(self, names: tuple[str, ...]) -> tuple[str, ...]:
         for name, store in self._task.stores.items():
             if name in names and next(iter(store.scan(b"", None)), None) is not None:
-                changelog = self._task.pipeline.changelog_of(name)
+                changelog = changelog_topic(self._task.app, name)
                 raise cannot_backfill(name, "it has rows of an earlier run", [changelog])
         return names
 

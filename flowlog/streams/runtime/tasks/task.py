@@ -31,6 +31,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, TaskId
 from .backfills import Backfills
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
+from .history_hold import HistoryHold
 from .replayer import Replayer
 from .time_checks import TimeChecks
 from .walks import RowWalks
@@ -68,23 +69,26 @@ class Task:
         self.wall_clock = wall_clock
         self.sub_topology = sub_topology
         self.stores = dict(stores)
+        self.topics = tuple(topics)
+        self.committed_offsets = dict(offsets)
+        self.history = HistoryHold(topology, sub_topology, position)
+        self.backfills = Backfills(self, around, position, self._time_arguments)
         self.pipeline = Pipeline(
             around,
             sub_topology,
             partition,
             stores=self.stores,
             stream_time_ms=position.stream_time_ms,
+            held_times=self.held_times(),
             expects_records=self.expects_records,
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
-        self.committed_offsets = dict(offsets)
         self._placement_check = placement_check
         for node in sub_topology.stores:
             if node.mirrors_topic:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
-        self.topics = tuple(topics)
         self.record_count = 0
         self.resync = position.resync
         self._topology = topology
@@ -113,7 +117,7 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
-        self.backfills = Backfills(self, around, position, self._time_arguments)
+        self.backfills.note_change()
         self.walks = RowWalks(self, position.walks)
         self._replayer = Replayer(
             topology, around.partition_counts, self.pipeline, self._time_arguments
@@ -141,6 +145,13 @@ class Task:
             and table not in self.backfills.incomplete
             and table not in self.walks.incomplete
         )
+
+    def held_times(self) -> dict[Node, int]:
+        """The steps whose time is behind the task's, because earlier records are still to come."""
+        if not self.history.is_holding:
+            return self.backfills.held_times()
+        stores = self.sub_topology.stores
+        return {node: -1 for node in stores if node.depends_on_time or node.window_of_rows}
 
     # Work
 
@@ -204,7 +215,7 @@ class Task:
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
         for step in self.sub_topology.stages:
-            if step.node.name in tables:
+            if step.node.name in tables and not self.held_times():
                 time_ms = self.pipeline.held_until_ms(step.node)
                 if time_ms is not None and self.times.may_close(step.node, time_ms):
                     self.progress.advance_to(time_ms + (step.delay_ms or 0))
@@ -254,6 +265,9 @@ class Task:
             placement=self._topology.placement.number,
             loading=self.inputs.loading,
             backfills=tuple(self.backfills.pending),
+            backfilled=self.backfills.ranges,
+            sinks=self.backfills.sinks,
+            histories=dict(self.history.passed),
             sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
             first_times=self.times.first_times(),
             owner=owner,

@@ -144,9 +144,13 @@ class KeyNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class SinkNode(Node):
-    """Writes a topic."""
+    """Writes a topic.
+
+    backfill: if it is added to an app that has run, it first gets the earlier results.
+    """
 
     topic: Topic[Any, Any]
+    backfill: bool = False
 
     kind = "sink"
     feeds_table_sink = False
