@@ -19,6 +19,7 @@ from flowlog.streams.topology.names import dlq_topic, name_and_version
 
 PREFIX: Final = "__streams.errors."
 INPUT_HEADER: Final = PREFIX + "input"
+BACKFILL_ROLE: Final = "backfill "
 
 State = Literal["open", "waiting", "refused", "replayed", "dropped"]
 
@@ -28,7 +29,9 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
 
     app: the application id, with its version.
     topic, partition: an input of the step's task.
-    role: tells a `by=` function or a filter from another step of the same name.
+    role: tells a `by=` function or a filter from another step of the same name. With
+        `only` it begins with `BACKFILL_ROLE`, so that earlier releases refuse the letter.
+    only: the targets of the backfill in which the record failed. No other step lacks the record.
     key, value, headers: UNSET where they are those of the letter.
     obstacle: why the letter cannot be replayed; "" if it can.
     id: the `ctx.id` of the call, unless the source record alone determines it.
@@ -40,6 +43,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     topic: str
     partition: int
     role: str = ""
+    only: tuple[str, ...] = ()
     time_ms: int = -1
     key: bytes | msgspec.UnsetType | None = msgspec.UNSET
     value: bytes | msgspec.UnsetType | None = msgspec.UNSET

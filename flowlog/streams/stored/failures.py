@@ -31,6 +31,8 @@ def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | No
 
 def record_of(failure: Letter) -> str:
     """Names the record of a dead letter or a note, alike in all versions of an app."""
+    if failure.input and failure.input.only:  # The version's other tables do have that record.
+        return failure.identity
     time_ms = failure.field("timestamp") or failure.record.timestamp_ms
     return failure.field("record") or _digest(failure.origin, failure.key, time_ms, failure.headers)
 

@@ -106,7 +106,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     placement: the number of the app's `Placement`.
     backfilled: the whole range of each backfill, complete or not. Replays of earlier dead letters
         from that range leave its targets out.
-    sinks: the topics of its sinks that have, or had, `backfill=True`.
+    sinks: the topics of its sinks that have, or had, `backfill=True`; false once it has run without one.
     histories: by source with `history=True`, whether the task has had all its records.
     commit_number: increases with each of the task's commits, and jumps when the task starts.
     jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
@@ -139,7 +139,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     routed: dict[str, dict[int, int]] = msgspec.field(default_factory=dict, name="ro")
     placement: int = msgspec.field(default=0, name="pl")
     backfilled: tuple[Backfill, ...] = msgspec.field(default=(), name="bd")
-    sinks: tuple[str, ...] = msgspec.field(default=(), name="bs")
+    sinks: dict[str, bool] = msgspec.field(default_factory=dict, name="bs")
     histories: dict[str, bool] = msgspec.field(default_factory=dict, name="hs")
     commit_number: int = msgspec.field(default=0, name="n")
     jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")

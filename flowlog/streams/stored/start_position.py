@@ -39,7 +39,7 @@ def start_position(
         loading=tuple(topic for topic, one in positions.items() if topic in one.loading),
         backfills=tuple(b for t, one in positions.items() for b in one.backfills if b.topic == t),
         backfilled=tuple(b for t, one in positions.items() for b in one.backfilled if b.topic == t),
-        sinks=tuple(sorted({topic for one in oldest_first for topic in one.sinks})),
+        sinks={topic: has for one in oldest_first for topic, has in one.sinks.items()},
         histories={name: has for one in oldest_first for name, has in one.histories.items()},
         sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},
         stores=tuple(dict.fromkeys(name for one in oldest_first for name in one.stores)),

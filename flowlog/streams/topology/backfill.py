@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import CodeType
 from typing import Any
 
@@ -29,12 +29,10 @@ class Path:
     """The steps from a source to some targets, without their other branches.
 
     segment: takes messages; behind an aggregate, the rows of its events.
-    shared: those of its steps that also serve other steps, and so have had these records.
     """
 
     origin: Node
     segment: Segment
-    shared: frozenset[Node]
 
 
 def backfills(node: Node) -> bool:
@@ -80,7 +78,7 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
     targets = {node for name, node in targets_of(sub_topology, source).items() if name in names}
     written = {one.node: one.topic for one in sub_topology.writes}
     repartitions: dict[Node, Topic[Any, Any]] = {}
-    shared: set[Node] = set()
+    originals: dict[Node | None, Node] = {}
     origin = origin_of(source)
     assert origin is not None, source.topic.name
 
@@ -96,8 +94,7 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
                     own.children.append(child)
             elif (kept := pruned(child)) is not None:
                 own.children.append(kept)
-        if len(own.children) < len(node.children) or not shared.isdisjoint(own.children):
-            shared.add(own)
+        originals[own] = node
         return own if own.children else None
 
     root = pruned(origin)
@@ -108,8 +105,44 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
     if isinstance(root, SourceNode):
         # Where marks move the time, it stands still until the end, and no record is late.
         moves_time = not has_marks and any(node.depends_on_time for node in targets)
-        return Path(origin, fuser.fuse_source(root, moves_time=moves_time), frozenset(shared))
-    return Path(origin, fuser.fuse_results(root), frozenset(shared))
+        segment = fuser.fuse_source(root, moves_time=moves_time)
+    else:
+        segment = fuser.fuse_results(root)
+    lines = tuple(originals.get(step, step) for step in segment.step_lines)  # for dead letters
+    return Path(origin, replace(segment, step_lines=lines))
+
+
+def steps_left_out(
+    topology: Topology, step: Node, *, only: Collection[str], filled: Collection[str]
+) -> frozenset[Node]:
+    """What the replay of a dead letter from `step` must not reach, because of backfills.
+
+    Args:
+        only: the targets of the backfill that wrote the letter. `step` itself is left out if no plain
+            steps lead from it to one of them.
+        filled: the targets that a backfill has given the letter's record.
+    """
+    if not only and not filled:
+        return frozenset()
+    parts = topology.sub_topologies
+    sources = {one.topic.name: one.node for part in parts for one in part.sources}
+    written = {one.node: one.topic.name for part in parts for one in part.writes}
+    off: set[Node] = set()
+
+    def visit(node: Node, target: str) -> bool:
+        if target or node.buffers:
+            is_on = target in only if only else node is step or target not in filled
+        else:
+            here = [c for c in node.children if node not in written or not leads_to_state(c)]
+            reached = [visit(c, c.name if c.has_store or c.written_topic else "") for c in here]
+            reached += [visit(sources[written[node]], written[node])] if node in written else []
+            is_on = any(reached) or not only
+        if not is_on:
+            off.add(node)
+        return is_on
+
+    visit(step, step.name if step.has_store else "")
+    return frozenset(off)
 
 
 def check_backfills(topology: Topology) -> None:

@@ -155,6 +155,7 @@ class Fuser(CodeWriter):
                 self._line("dropped(message)")
             else:
                 self._delete(source, cursor, moved)
+                self._input = UNREAD  # What was done with a delete was not done with a value.
             self._line("continue")
             self._close()
             if has_deletes:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 from flowlog.streams.serdes.serde import Serde
 
 from .code_writer import Cursor
-from .fuse import Fuser
 from .nodes import MapNode, Node, SourceNode
 from .rekeying import leads_to_state
 from .segment import Segment
+from .switched_off import PartialFuser
 from .topology import SubTopology, Topology
 
 
@@ -40,18 +40,20 @@ def gets_source_value(sub_topology: SubTopology, topic: str, step: Node) -> bool
 
 
 def replay_segment(
-    topology: Topology, sub_topology: SubTopology, step: Node, serde: Serde[Any] | None
+    topology: Topology,
+    sub_topology: SubTopology,
+    step: Node,
+    serde: Serde[Any] | None,
+    done: Collection[Node],
 ) -> Segment:
     """`run(rows, stream_time)` over rows (key, encoded value, time, message, headers) for a step.
 
-    `serde`: that of the values; None if the rows are deletes.
+    `serde`: that of the values; None if the rows are deletes. `done`: the steps to leave out.
     """
-    written = {one.node: one.topic for sub in topology.sub_topologies for one in sub.writes}
-    has_marks = any(source.is_repartition for source in sub_topology.sources)
-    return _ReplayFuser(f"replay of {step.name}", written, has_marks=has_marks).fuse(step, serde)
+    return _ReplayFuser(f"replay of {step.name}", topology, sub_topology, done).fuse(step, serde)
 
 
-class _ReplayFuser(Fuser):
+class _ReplayFuser(PartialFuser):
     def fuse(self, step: Node, serde: Serde[Any] | None) -> Segment:
         self._step, self._fail = step, "fail(error, message, (key, raw, time))"
         self._open("def run(rows, stream_time):")

@@ -13,6 +13,7 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
 from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.start_checks import doubts, problems
 from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError, TopologyError
@@ -295,7 +296,7 @@ def test_aborted_records_stay_out_and_deleted_ones_are_reported(caplog):
     assert caplog.text.count(f"offsets 0 to 1 of numbers-{partition} are deleted") == 1
 
 
-def test_only_new_steps_write_dead_letters_and_old_ones_send_nothing():
+def test_each_record_that_the_table_lacks_is_a_letter_and_old_steps_send_nothing():
     def tell(ctx, number):
         ctx.send("told", number)
 
@@ -323,8 +324,85 @@ def test_only_new_steps_write_dead_letters_and_old_ones_send_nothing():
     world.deploy(version(has_table=True))
     world.settle()
     assert world.served("total") == {"a": -2}
-    assert sorted(world.values("letters")) == [b"0", b"1", b"text"]
+    assert sorted(world.values("letters")) == [b"0", b"0", b"1", b"text", b"text"]
     assert sorted(world.values("told")) == [b"1", b"2"]
+
+
+def picky(refused, place, *, has_tables=True, backfill=True):
+    """Some numbers fail: when they are read, in a step, or in a step after an aggregate."""
+    app = fl.App("shop", on_error=fl.dlq())
+
+    def check(number: int) -> int:
+        if number in refused:
+            raise ValueError(number)
+        return number
+
+    def add(total: int, command: Add) -> Added:
+        return Added(command.number)
+
+    def added(total: int, event: Added) -> int:
+        return total + event.number
+
+    def number_of(event: Added) -> int:
+        return check(event.number)
+
+    def total(before: int, number: int) -> int:
+        return before + number
+
+    if place == "events":
+        totals = app.aggregate("totals", state=int)
+        totals.command(add)
+        totals.event(added)
+        numbers = app.stream(totals.events)(number_of)
+    elif place == "step":
+        numbers = app.stream(app.topic("numbers", value=int))(check)
+    else:
+        serde = fl.serde(int, encode=lambda n: b"%d" % n, decode=lambda raw: check(int(raw)))
+        numbers = app.topic("numbers", value=serde)
+    app.table(numbers.to("copies"), name="old")(total)
+    if has_tables:
+        app.table(numbers, name="new", backfill=backfill)(total)
+        app.table(numbers, by=lambda _: "a", name="rekeyed", backfill=backfill)(total)
+    return app
+
+
+def replay_all(world):
+    letters = AppLetters(MemoryAdmin(world.cluster), "shop", None)
+    letters.replay(found := [one for one in letters.read() if not one.is_settled], 0)
+    world.step(25)
+    return len(found), [world.served(table)["a"] for table in ("old", "new", "rekeyed")]
+
+
+@pytest.mark.parametrize("place", ["source", "step", "events"])
+def test_replays_give_each_table_each_record_once(place):
+    def send(*numbers):
+        for number in numbers:
+            if place == "events":
+                world.write("shop-totals-commands", "a", {"type": "Add", "number": number})
+            else:
+                world.write("numbers", "a", number)
+        world.settle()
+
+    world = World()
+    world.deploy(picky({10, 100}, place, has_tables=False))
+    send(1, 10, 100, 1_000)
+    world.deploy(picky({100, 1_000, 10_000}, place))
+    send(10_000)
+    assert replay_all(world) == (5, [1_011, 11, 11])
+    world.deploy(picky((), place, backfill=False))
+    assert replay_all(world) == (4, [11_111] * 3)
+    assert sum(map(int, world.values("copies"))) == 11_111
+
+
+def test_the_letter_of_an_expired_record_reaches_the_new_table():
+    world = World()
+    world.deploy(picky({10}, "step", has_tables=False))
+    for number in 10, 1:
+        world.write("numbers", "a", number)
+    world.settle()
+    world.cluster.log("numbers", 0).start_offset = 1
+    world.deploy(picky((), "step"))
+    assert replay_all(world) == (1, [11] * 3)
 
 
 # Aggregates
@@ -560,7 +638,7 @@ def timed(kind, *, is_rekeyed, has_table=True):
 WINDOWS = (
     fl.tumbling("10s"),
     "ttl",
-    fl.session("4s"),
+    fl.session("2s"),
     fl.hopping("9s", every="3s"),
     fl.sliding("5s"),
 )
@@ -613,6 +691,11 @@ def test_a_new_sink_gets_each_earlier_result_once(seed):
         world.settle()
     assert sorted(map(int, world.values("shop-out-sink"))) == [*range(1, 76, 2)]
     assert len(world.values("doubles")) == 75
+    world.deploy(shop())
+    world.settle()
+    world.deploy(with_sink())
+    with pytest.raises(StateError, match="has run without this sink"):
+        world.settle()
 
 
 def test_a_sink_that_has_results_is_not_backfilled():

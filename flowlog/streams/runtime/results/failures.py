@@ -23,7 +23,7 @@ import msgspec
 from flowlog.base.logs import shortened
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.report import ErrorReport
-from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
+from flowlog.streams.dead_letters import BACKFILL_ROLE, INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
 from flowlog.streams.operators.timers import source_message
@@ -75,11 +75,14 @@ class Failures:
         row: Sequence[Any] | None = None,
         serde: Serde[Any] | None = None,
         given: Given | str = HAS_EFFECTS,
+        *,
+        only: tuple[str, ...] = (),
     ) -> None:
         """Skip the record or send it to the dead-letter topic.
 
         `row` begins with key, value and timestamp; it stands in where there is no message. `serde`
         is that of its value, if known. `given`: the step's record, or why it cannot be replayed.
+        `only`: see `StepInput`.
 
         Raises:
             ProcessingError: the step's policy is to stop.
@@ -107,11 +110,14 @@ class Failures:
                 skip_note(error, name, message, row),
                 None,
             )
-            self._outputs.append_to(failure_topic(self._app))(note)
+            if not only:  # A rebuild must not take the record for one that all tables lack.
+                self._outputs.append_to(failure_topic(self._app))(note)
         elif isinstance(policy, Dlq):
             outcome = "dead_letters"
             log.warning("dead letter: %s", text)
             kept = self._inputs.describe(step, message, given)
+            if only:
+                kept = msgspec.structs.replace(kept, only=only, role=BACKFILL_ROLE + kept.role)
             letter = dead_letter(
                 error, "" if step is None else step.name, message, row or (), serde, kept
             )

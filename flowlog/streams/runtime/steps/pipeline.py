@@ -130,10 +130,10 @@ class Pipeline:
         segment: Segment,
         origin: Node,
         time_arguments: TimeArguments,
-        fail: Callable[..., None],
+        targets: tuple[str, ...],
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment for records that its steps have had before: `ctx.send` writes nothing."""
-        silent: dict[str, Any] = {"fail": fail}
+        """Bind a segment for records that only the targets of a backfill lack: `ctx.send` writes nothing."""
+        silent: dict[str, Any] = {"fail": self.writer.on_segment_failure(segment, origin, targets)}
         for parameter, (_, serde) in segment.contexts.items():
             silent[parameter] = Ctx(serde, lambda *record: lambda: None)
         return self._bind(segment, origin, time_arguments, replaced=silent)

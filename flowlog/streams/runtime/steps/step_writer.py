@@ -131,7 +131,9 @@ class StepWriter:
 
         return fail
 
-    def on_segment_failure(self, segment: Segment, origin: Node) -> Callable[..., None]:
+    def on_segment_failure(
+        self, segment: Segment, origin: Node, only: tuple[str, ...] = ()
+    ) -> Callable[..., None]:
         """The `fail` of generated code. `origin`: the step whose records the code runs on."""
 
         def fail(error: Exception, message: Any, row: Any = None) -> None:
@@ -139,7 +141,7 @@ class StepWriter:
             if trace is not None and trace.tb_frame.f_code.co_filename == segment.filename:
                 given = segment.given_at(trace, message)
             step, serde = segment.step_of(trace), origin.value_serde
-            self.failures.handle(error, step, message, row, serde, given or HAS_EFFECTS)
+            self.failures.handle(error, step, message, row, serde, given or HAS_EFFECTS, only=only)
 
         return fail
 

@@ -9,13 +9,13 @@ backfill has come. A task behind a repartition topic runs as usual, and only kee
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
-from flowlog.streams.on_error import Dlq
 from flowlog.streams.operators import command_records
 from flowlog.streams.operators.decider import SNAPSHOTS, EventMessage
 from flowlog.streams.refusals import cannot_backfill
@@ -23,7 +23,6 @@ from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.topology.backfill import (
-    Path,
     backfills,
     compile_path,
     is_backfilled,
@@ -57,9 +56,7 @@ class Backfills:
         self._time_arguments = time_arguments
         self._sources = {s.topic.name: s for s in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
-        steps = routes(task.sub_topology, [one.node for one in self._sources.values()])
-        writers = {node for node, _ in steps if node.written_topic}
-        self.sinks = tuple(sorted(n.name for n in writers if backfills(n) or n.name in last.sinks))
+        self.sinks = self._sinks(last)
         """See `TaskPosition.sinks`."""
         new = list(self._new(last))
         self.ranges = (*self._still_present(last.backfilled), *self._ranges_of(new))
@@ -136,6 +133,12 @@ class Backfills:
                 ranges.append(one)
         self.ranges = tuple(one for one in ranges if one.offset < one.end_offset)
 
+    def filled_with(self, letter: Letter) -> set[str]:
+        """The targets for which a backfill has read the record of a dead letter."""
+        topic, _, offset = letter.origin or ("", 0, 0)
+        found = (x for x in self.ranges if x.topic == topic and x.offset <= offset < x.end_offset)
+        return {name for one in found for name in one.targets}
+
     def held_times(self) -> dict[Node, int]:
         """The new steps that depend on time, with the time that their backfill has reached."""
         return {
@@ -177,10 +180,26 @@ class Backfills:
             count = self._around.partition_counts[topic]
             for number in earlier_partitions(self._task.partition, count):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
+    def _sinks(self, last: TaskPosition) -> dict[str, bool]:
+        steps = routes(self._task.sub_topology, [one.node for one in self._sources.values()])
+        writers = {node.name: node for node, _ in steps if node.written_topic}
+        sinks = {name: is_whole and name in writers for name, is_whole in last.sinks.items()}
+        for name, node in writers.items():
+            if backfills(node) and not sinks.setdefault(name, True):
+                raise StateError(
+                    f"{name} lacks results: the app has run without this sink since its backfill began",
+                    code="CANNOT_BACKFILL",
+                    hint="give the sink a new name= and an empty target, or leave out backfill=True",
+                )
+        return sinks
 
     def _still_present(self, found: Sequence[Backfill]) -> Iterator[Backfill]:
         task = self._task
-        present = {*task.stores, *self.sinks, *(w.topic.name for w in task.sub_topology.writes)}
+        present = {
+            *task.stores,
+            *filter(self.sinks.get, self.sinks),
+            *(w.topic.name for w in task.sub_topology.writes),
+        }
         for one in found:
             names = tuple(name for name in one.targets if name in present)
             if names and one.topic in task.topics and not self._is_inherited(one):
@@ -245,18 +264,11 @@ class Backfills:
         task = self._task
         path = compile_path(task.sub_topology, self._sources[backfill.topic], backfill.targets)
         run = task.pipeline.bind_silent(
-            path.segment, path.origin, self._time_arguments, partial(self._fail, path)
+            path.segment, path.origin, self._time_arguments, backfill.targets
         )
         if isinstance(origin := path.origin, DeciderNode):
             return lambda messages: run(list(self._known_events(origin, messages)))
         return run
-
-    def _fail(self, path: Path, error: Exception, message: Any, row: Any = None) -> None:
-        """A step that has had the record before has written its dead letter then."""
-        failures = self._task.pipeline.writer.failures
-        step = path.segment.step_of(error.__traceback__)
-        if step not in path.shared or not isinstance(failures.policy_of(step), Dlq):
-            failures.handle(error, step, message, row, path.origin.value_serde)
 
     def _known_events(self, node: DeciderNode, messages: Sequence[Any]) -> Iterator[Any]:
         """Rows for the events that the aggregate has applied. It emits the others when it reads them."""

@@ -3,25 +3,36 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
 from flowlog.client.records import Headers
-from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput
+from flowlog.streams.dead_letters import (
+    BACKFILL_ROLE,
+    Entry,
+    Letter,
+    LetterMessage,
+    State,
+    StepInput,
+)
 from flowlog.streams.progress.marks import HEADER as TIME_HEADER
 from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
 from flowlog.streams.runtime.steps.pipeline import Pipeline, TimeArguments
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.backfill import steps_left_out
 from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.deletes import DELETE_HEADER
 from flowlog.streams.topology.names import name_and_version, replay_topic
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.replay import gets_source_value, replay_segment, routes
 from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.switched_off import PartialFuser
 from flowlog.streams.topology.topology import Source, Topology
+
+from .backfills import Backfills
 
 log: Final = logging.getLogger("flowlog.streams.replays")
 
@@ -66,13 +77,14 @@ class Replayer:
     """For one task. It compiles a step's segment at the first letter of that step."""
 
     def __init__(
-        self, topology: Topology, counts: Mapping[str, int], pipeline: Pipeline, time: TimeArguments
+        self, topology: Topology, counts: Mapping[str, int], pipeline: Pipeline, time: TimeArguments, backfills: Backfills
     ) -> None:
+        self._backfills = backfills
         self._topology, self._counts = topology, counts
         self._pipeline = pipeline
         self._sub_topology = pipeline.sub_topology
         self._time = time
-        self._runs: dict[tuple[Node, str], Callable[[Sequence[Any]], None]] = {}
+        self._runs: dict[tuple[Node, Hashable], Callable[[Sequence[Any]], None]] = {}
 
     def run(self, letter: Letter, request: int, now_ms: int) -> State:
         """Replay a letter or refuse it, and add the outcome to the task's outputs.
@@ -104,10 +116,18 @@ class Replayer:
                 f"{given.app} wrote it, and this version has read the record itself"
             )
         pipeline, steps = self._pipeline, self._pipeline.tally.steps
+        filled = self._backfills.filled_with(letter)
+        done = steps_left_out(self._topology, step, only=given.only, filled=filled)
+        if step in done:
+            raise _ObstacleError(f"{step.name} no longer leads to {', '.join(given.only)}")
         if step is source.node:
-            run, row = self._bound(step, "", lambda: source.segment, source.topic.name), message
+            fuser = PartialFuser(f"replay of {step.name}", self._topology, self._sub_topology, done)
+            run = self._bound(
+                step, done, lambda: fuser.fuse_input(source), given, source.topic.name
+            )
+            row = message
         else:
-            run, row = self._step_run(letter, given, source, step, message)
+            run, row = self._step_run(letter, given, source, step, message, done=done)
         before = {name: counts.copy() for name, counts in steps.items()}
         pipeline.writer.failures.expect_replay(step, message, letter.record.topic)
         run([row])
@@ -139,7 +159,8 @@ class Replayer:
         found = {
             node
             for node, _ in routes(self._sub_topology, roots)
-            if node.name == letter.step and (given is None or node.replay_role == given.role)
+            if node.name == letter.step
+            and (given is None or node.replay_role == given.role.removeprefix(BACKFILL_ROLE))
         }
         # A repartition topic's reader, a sink or a `by=` function may have the name of a step.
         if usable := {node for node in found if node.takes_replays}:
@@ -191,7 +212,14 @@ class Replayer:
         return StepInput(app, topic.name, message.partition(), time_ms=time_ms)
 
     def _step_run(
-        self, letter: Letter, given: StepInput, source: Source, step: Node, message: Any
+        self,
+        letter: Letter,
+        given: StepInput,
+        source: Source,
+        step: Node,
+        message: Any,
+        *,
+        done: frozenset[Node],
     ) -> tuple[Callable[[Sequence[Any]], None], Any]:
         """The segment that begins at the step, and the row for it."""
         serde: Serde[Any] | None
@@ -211,16 +239,27 @@ class Replayer:
             headers = tuple(one for one in headers if one[0] not in _TRANSPORT_HEADERS)
         key = letter.key if given.key is UNSET else given.key
         run = self._bound(
-            step, form, lambda: replay_segment(self._topology, self._sub_topology, step, serde)
+            step,
+            (form, done),
+            lambda: replay_segment(self._topology, self._sub_topology, step, serde, done),
+            given,
         )
         return run, (key, raw, given.time_ms, message, list(headers) or None)
 
     def _bound(
-        self, step: Node, form: str, segment: Callable[[], Segment], topic: str = ""
+        self,
+        step: Node,
+        form: Hashable,
+        segment: Callable[[], Segment],
+        given: StepInput,
+        topic: str = "",
     ) -> Callable[[Sequence[Any]], None]:
-        if (step, form) not in self._runs:
-            self._runs[step, form] = self._pipeline.bind_replay(segment(), step, self._time, topic)
-        return self._runs[step, form]
+        key = step, (form, given.only)
+        if key not in self._runs and given.only:
+            self._runs[key] = self._pipeline.bind_silent(segment(), step, self._time, given.only)
+        elif key not in self._runs:
+            self._runs[key] = self._pipeline.bind_replay(segment(), step, self._time, topic)
+        return self._runs[key]
 
     def _late_downstream(self, step: Node, time_ms: int) -> str:
         """What happens after an async call, or in another task, is not known yet."""

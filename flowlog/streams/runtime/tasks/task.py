@@ -120,7 +120,7 @@ class Task:
         self.backfills.note_change()
         self.walks = RowWalks(self, position.walks)
         self._replayer = Replayer(
-            topology, around.partition_counts, self.pipeline, self._time_arguments
+            topology, around.partition_counts, self.pipeline, self._time_arguments, self.backfills
         )
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
