@@ -28,7 +28,11 @@ BUGS = {
     ),
     "a sink ignores the offsets of its target": (
         "rebuild",
-        Bug("runtime.connectors.sinking:start_offset", "return offset", "return log_start"),
+        Bug(
+            "control.sink_starts:_wanted_start",
+            "offset=offset, position=position",
+            "offset=held.start, position=position",
+        ),
     ),
 }
 
