@@ -112,7 +112,9 @@ class StreamLike(Generic[K, V]):
         if backfill and not self._is_table and isinstance(topic, str | Topic):
             raise ConfigError("backfill= is for a sink, or for the output of a table")
         if not isinstance(topic, str | Topic):
-            self._app._add_sink(self, topic, name=name, on_error=on_error, keep=keep, backfill=backfill)
+            self._app._add_sink(
+                self, topic, name=name, on_error=on_error, keep=keep, backfill=backfill
+            )
         elif name is not None or on_error is not None or keep is not None:
             raise ConfigError("keep=, name= and on_error= are for a sink, not for a topic")
         else:

@@ -86,7 +86,11 @@ def _sink_problems(
     has_results = any(admin.end_offsets(admin.partitions([topic])).values())
     commits = read_commits(admin, topology.app)
     positions = [one for part, one in commits.positions.items() if part[0] in inputs]
-    if has_results and positions and not any(topic in one.sinks for one in positions):
+    if (
+        has_results
+        and positions
+        and not any(topic in one.sinks for one in commits.positions.values())
+    ):
         yield StateError(
             f"sink {sink.name} has had results already, and a backfill would write them again",
             code="CANNOT_BACKFILL",
@@ -105,7 +109,7 @@ def _sink_problems(
 def retention_risks(admin: Admin, topology: Topology, histories: Collection[str]) -> Iterator[str]:
     """Where the results of these histories may be deleted at once, because their times are old."""
     sources = (one for part in topology.sub_topologies for one in part.sources)
-    steps = in_order([one.node for one in sources if one.topic.name in histories])
+    steps = in_order([one.node for one in sources if one.node.topic.name in histories])
     for topic in sorted({one.name for step in steps for one in step.sink_topics}):
         settings = admin.topic_settings(topic)
         kept_ms = int(settings.get("retention.ms", -1))

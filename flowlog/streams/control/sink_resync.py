@@ -21,7 +21,6 @@ from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.sink_positions import GENERATION_SIZE, position_of
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.names import application_id
-from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
@@ -105,7 +104,8 @@ def plan_repair(
     Raises:
         StateError: CANNOT_RESYNC; the target would lack rows, or have some twice.
     """
-    sink, parts, table = facts.sink, facts.partitions, _table_of(facts.sink)
+    sink, parts = facts.sink, facts.partitions
+    table = sink.table if sink.table and output_topics(sink.table) else None
     now = {one.number: start_of(sink, one) for one in parts}
     gaps = [one.problem for one in now.values() if one.problem]
     is_blank = all(one.keeps_positions and one.position is None for one in parts)
@@ -135,11 +135,6 @@ def plan_repair(
     return SinkRepair(
         facts, move, starts_over and facts.can_empty, table.name if table else "", gaps
     )
-
-
-def _table_of(sink: DeclaredSink) -> StoreNode | None:
-    step = sink.node.parents[0] if sink.node and sink.is_table else None
-    return step if isinstance(step, StoreNode) and output_topics(step) else None
 
 
 def _last_generation(part: SinkPartition) -> int:

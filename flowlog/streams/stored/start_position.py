@@ -38,7 +38,7 @@ def start_position(
         routed={t: one.routed[t] for t, one in positions.items() if t in one.routed},
         loading=tuple(topic for topic, one in positions.items() if topic in one.loading),
         backfills=tuple(b for t, one in positions.items() for b in one.backfills if b.topic == t),
-        backfilled=tuple(b for t, one in positions.items() for b in one.backfilled if b.topic == t),
+        backfilled=tuple(dict.fromkeys(b for one in oldest_first for b in one.backfilled)),
         sinks={topic: has for one in oldest_first for topic, has in one.sinks.items()},
         histories={name: has for one in oldest_first for name, has in one.histories.items()},
         sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},

@@ -29,8 +29,12 @@ class PartialFuser(Fuser):
 
     def fuse_input(self, source: Source) -> Segment:
         """See `fuse_source`."""
+        route = source.route.name if source.route else ""
         return self.fuse_source(
-            source.node, is_repartition=source.is_repartition, moves_time=source.moves_time
+            source.node,
+            route=route,
+            is_repartition=source.is_repartition and not route,
+            moves_time=source.moves_time,
         )
 
     def _child(self, child: Node, cursor: Cursor) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from flowlog.client.bounded import NO_END
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators import command_records
@@ -115,7 +116,8 @@ class Backfills:
         pipeline.stream_time_ms = self.pending[0].time_ms
         try:
             self._run(messages)
-            if not self._task.history.passed:  # A history's records come in any order.
+            # The records of a history, or of several partitions, do not come in the order of time.
+            if not (task.history.passed or self._around.topology.placement.number):
                 self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
         finally:
             pipeline.stream_time_ms = time_ms
@@ -126,7 +128,7 @@ class Backfills:
         """The running backfill does not get the records from its offset up to this one."""
         lost, ranges = self.pending[0], list[Backfill]()
         for one in self.ranges:
-            if (one.topic, one.targets) == (lost.topic, lost.targets):
+            if (one.topic, one.partition, one.targets) == (*self.part, lost.targets):
                 ranges.append(replace(one, end_offset=min(one.end_offset, lost.offset)))
                 ranges.append(replace(one, offset=max(one.offset, start_offset)))
             else:
@@ -135,8 +137,12 @@ class Backfills:
 
     def filled_with(self, letter: Letter) -> set[str]:
         """The targets for which a backfill has read the record of a dead letter."""
-        topic, _, offset = letter.origin or ("", 0, 0)
-        found = (x for x in self.ranges if x.topic == topic and x.offset <= offset < x.end_offset)
+        topic, number, offset = letter.origin or ("", 0, 0)
+        found = (
+            x
+            for x in self.ranges
+            if (x.topic, x.partition) == (topic, number) and x.offset <= offset < x.end_offset
+        )
         return {name for one in found for name in one.targets}
 
     def held_times(self) -> dict[Node, int]:
@@ -144,7 +150,8 @@ class Backfills:
         return {
             node: one.time_ms
             for one in self.pending
-            if not self._sources[one.topic].is_repartition
+            if one.partition >= 0 or not self._sources[one.topic].is_repartition
+            if not self._is_inherited(one)
             for node in self._task.sub_topology.stores
             if (node.depends_on_time or node.window_of_rows) and _follows(node, set(one.targets))
             if is_backfilled(node)
@@ -153,7 +160,11 @@ class Backfills:
     def note_change(self) -> None:
         """Tell the task's steps and marks which backfills are left."""
         self._task.pipeline.hold_times(self._task.held_times())
-        read = [one for one in self.pending if one.partition >= 0 or not self._sources[one.topic].is_repartition]
+        read = [
+            one
+            for one in self.pending
+            if one.partition >= 0 or not self._sources[one.topic].is_repartition
+        ]
         self.holds_input = bool(read)
         self._task.progress.marks.backfilled = {name for one in read for name in one.targets}
         if any(map(self._is_inherited, read)):
@@ -180,6 +191,7 @@ class Backfills:
             count = self._around.partition_counts[topic]
             for number in earlier_partitions(self._task.partition, count):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
+
     def _sinks(self, last: TaskPosition) -> dict[str, bool]:
         steps = routes(self._task.sub_topology, [one.node for one in self._sources.values()])
         writers = {node.name: node for node, _ in steps if node.written_topic}
@@ -202,20 +214,27 @@ class Backfills:
         }
         for one in found:
             names = tuple(name for name in one.targets if name in present)
-            if names and one.topic in task.topics and not self._is_inherited(one):
+            if names:
                 yield replace(one, targets=names)
 
     def _ranges_of(self, new: Sequence[Backfill]) -> Iterator[Backfill]:
+        """They name topics and partitions as dead letters do, and so outlast a repartitioning."""
+        task = self._task
         for one in new:
+            source = self._sources[one.topic]
+            number = task.partition if one.partition < 0 else one.partition
             if one.end_offset != END_UNKNOWN:
-                yield one
-            elif not self._sources[one.topic].is_repartition:
+                yield replace(one, topic=source.node.topic.name, partition=number)
+            elif not source.is_repartition:
                 # The dead letter of a new event names the offset of its command.
-                read = self._task.committed_offsets.items()
-                yield from (Backfill(topic, one.targets, 0, end) for topic, end in read if end)
+                for topic, offset in task.committed_offsets.items():
+                    end_offset = offset if number == task.partition else NO_END
+                    yield Backfill(topic, one.targets, 0, end_offset, number)
 
     def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
         for one in self._still_present(last.backfills):
+            if one.topic not in self._task.topics or self._is_inherited(one):
+                continue
             if unknown := set(one.targets) - self._targets(self._sources[one.topic]).keys():
                 raise StateError(
                     f"the backfill of {min(unknown)} from {one.topic} is not complete",

@@ -77,7 +77,12 @@ class Replayer:
     """For one task. It compiles a step's segment at the first letter of that step."""
 
     def __init__(
-        self, topology: Topology, counts: Mapping[str, int], pipeline: Pipeline, time: TimeArguments, backfills: Backfills
+        self,
+        topology: Topology,
+        counts: Mapping[str, int],
+        pipeline: Pipeline,
+        time: TimeArguments,
+        backfills: Backfills,
     ) -> None:
         self._backfills = backfills
         self._topology, self._counts = topology, counts
