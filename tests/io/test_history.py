@@ -11,7 +11,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.testing.workers import WorkerSimulation
-from tests.streams.simulation.commands import rebuild, reset
+from tests.streams.simulation.commands import rebuild, repartition, reset
 
 HOUR_MS = 3_600_000
 BEGIN_MS = 480_000 * HOUR_MS
@@ -86,6 +86,11 @@ def test_no_window_closes_early_through_faults_a_reset_and_a_rebuild(seed):
         simulation.start_workers(2)
         simulation.disturb(3, 2)
         assert totals() == [0, 0, 0]
+        if seed % 3 == 0:
+            simulation.stop_workers()
+            simulation.run_for(20)
+            simulation.finish(simulation.command(repartition(app, 4)))
+            simulation.start_workers(1)
         source.limit = 96
         simulation.disturb(3, 3)
         assert totals() == [96] * 3

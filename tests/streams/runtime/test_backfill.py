@@ -26,6 +26,7 @@ from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed
+from tests.streams.simulation.commands import repartition
 
 KEYS = "abcde"
 PARTITIONS = 2
@@ -328,7 +329,7 @@ def test_each_record_that_the_table_lacks_is_a_letter_and_old_steps_send_nothing
     assert sorted(world.values("told")) == [b"1", b"2"]
 
 
-def picky(refused, place, *, has_tables=True, backfill=True):
+def picky(refused, place, *, has_tables=True, rekeys=True, backfill=True):
     """Some numbers fail: when they are read, in a step, or in a step after an aggregate."""
     app = fl.App("shop", on_error=fl.dlq())
 
@@ -362,6 +363,7 @@ def picky(refused, place, *, has_tables=True, backfill=True):
     app.table(numbers.to("copies"), name="old")(total)
     if has_tables:
         app.table(numbers, name="new", backfill=backfill)(total)
+    if has_tables and rekeys:
         app.table(numbers, by=lambda _: "a", name="rekeyed", backfill=backfill)(total)
     return app
 
@@ -370,7 +372,11 @@ def replay_all(world):
     letters = AppLetters(MemoryAdmin(world.cluster), "shop", None)
     letters.replay(found := [one for one in letters.read() if not one.is_settled], 0)
     world.step(25)
-    return len(found), [world.served(table)["a"] for table in ("old", "new", "rekeyed")]
+    return len(found), [
+        world.served(one)["a"]
+        for one in ("old", "new", "rekeyed")
+        if world.app.topology().store(one)
+    ]
 
 
 @pytest.mark.parametrize("place", ["source", "step", "events"])
@@ -392,6 +398,35 @@ def test_replays_give_each_table_each_record_once(place):
     world.deploy(picky((), place, backfill=False))
     assert replay_all(world) == (4, [11_111] * 3)
     assert sum(map(int, world.values("copies"))) == 11_111
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_grown_first", [False, True])
+def test_replays_after_a_backfill_stay_right_in_a_repartitioned_app(is_grown_first):
+    def grow():
+        world.deploy(world.app, count=0)
+        repartition(world.app, 4)(MemoryAdmin(world.cluster))
+
+    def run(app):
+        for worker in world.workers:
+            worker.stop()
+        world.app = app
+        world.workers = [world._worker(Disk())]
+        world.step(40)
+
+    world = World()
+    world.deploy(picky({10}, "source", has_tables=False))
+    for number in 1, 10, 100:
+        world.write("numbers", "a", number)
+    world.settle()
+    if is_grown_first:
+        grow()
+    rekeys = not is_grown_first  # A repartitioned app refuses to backfill a fold behind `by`.
+    run(picky({100}, "source", rekeys=rekeys))
+    if not is_grown_first:
+        grow()
+    run(picky((), "source", rekeys=rekeys))
+    assert replay_all(world) == (2, [111] * (2 + rekeys))
 
 
 def test_the_letter_of_an_expired_record_reaches_the_new_table():
