@@ -43,6 +43,7 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
+from .app_forget import forget_command
 from .app_rebuild import PLAN_COLUMNS, rebuild_command
 from .app_repartition import repartition_command
 from .apps import is_code, load_app
@@ -84,6 +85,7 @@ def command() -> None:
     """Inspect, reset or rebuild an app."""
 
 
+command.add_command(forget_command)
 command.add_command(rebuild_command)
 command.add_command(repartition_command)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -15,10 +15,12 @@ from flowlog.streams.connection.calls import catching_up
 from flowlog.streams.connection.commands import HistoryEntry, Outcome, commands_of
 from flowlog.streams.connection.connection import Connection
 from flowlog.streams.connection.feeds import BlockingFeed
+from flowlog.streams.connection.forgetting import forget
 from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.connection.records import Record, Sent
 from flowlog.streams.connection.sending import encode_record, send_record
 from flowlog.streams.connection.sources import TableChanges, TopicRecords
+from flowlog.streams.control.forget_plan import ForgetStep
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.queries.remote import RoutedTables
@@ -58,6 +60,17 @@ class Client:
         self._check(topic, Topic, "a topic")
         record = encode_record(topic, value, key, timestamp, headers)
         return send_record(self._connection, topic, record).result()
+
+    def forget(
+        self,
+        key: object,
+        *,
+        tables: Collection[object] | None = None,
+        dry_run: bool = False,
+        timeout: Duration = "5m",
+    ) -> list[ForgetStep]:
+        """See `App.forget`."""
+        return forget(self._connection, key, tables, timeout, dry_run=dry_run)
 
     def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:
         """See `App.caught_up`."""

@@ -37,6 +37,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     id: the `ctx.id` of the call, unless the source record alone determines it.
     outlives_reset: the record is from an event, and the step gets no replayed events.
     may_owe_commands: it gets replayed events, which send no commands, and this one may lead to some.
+    era: of a source record in a repartition topic; see `ErasedKeys`.
     """
 
     app: str
@@ -52,6 +53,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str = ""
     outlives_reset: bool = False
     may_owe_commands: bool = False
+    era: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +151,12 @@ class LetterMessage:
 
     letter: Letter
     origin: tuple[str, int, int]
+
+    @property
+    def era(self) -> int:
+        """See `StepInput.era`."""
+        given = self.letter.input
+        return 0 if given is None else given.era
 
     def topic(self) -> str:
         return self.origin[0]

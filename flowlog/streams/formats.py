@@ -13,7 +13,7 @@ from flowlog.streams.errors import StateError
 
 FORMAT: Final = 2
 WALKING_FORMAT: Final = 3
-"""Only of commits: those of an app with migrations, and of a task that walks over its rows at its start."""
+"""Only of commits: those of an app with migrations or erasures, and of a task that walks over its rows at its start."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""
 REPARTITIONED: Final = "2+repartitioned"

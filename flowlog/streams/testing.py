@@ -7,7 +7,7 @@ lose, `restart` starts again from the last commit.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
@@ -18,9 +18,11 @@ from flowlog.streams.api.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.api.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.connection.attached import attach, detach
 from flowlog.streams.connection.commands import HistoryEntry, Outcome, commands_of
+from flowlog.streams.connection.forgetting import forget
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.control.connector_log import note_history_end
+from flowlog.streams.control.forget_plan import ForgetStep
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.deprecated import warn_deprecated
@@ -332,6 +334,10 @@ class TopologyTestDriver:
         """A key's windows; see `WindowedTable.windows`."""
         return table.local.windows(key, since=since, until=until)
 
+    def forget(self, key: object, *, tables: Collection[object] | None = None) -> list[ForgetStep]:
+        """Like `App.forget`. It also processes and commits all that was sent before."""
+        return forget(self._connection, key, tables, TIMEOUT, dry_run=False)
+
     # Time and failures
 
     @property
@@ -429,7 +435,9 @@ class TopologyTestDriver:
 
     def _attach(self) -> None:
         self._app.set_query_service(self._worker.tables)
-        self._connection = MemoryConnection(self._app.topology(), self._worker.tables, self)
+        self._connection = MemoryConnection(
+            self._app.topology(), self._worker.tables, self._worker.admin, self
+        )
         attach(self._app, self._connection)
 
     def _detach(self) -> None:
@@ -457,6 +465,11 @@ class TopologyTestDriver:
 
     def _messages(self, topic: str, partition: int, offset: int) -> Sequence[Any]:
         return self._worker.logs(topic)[partition].read(offset)[0]
+
+    def _run_worker(self) -> None:
+        if self._worker.session is None:
+            raise ConfigError("the app has crashed", hint="t.restart() carries out the request")
+        self._worker.run()
 
     def _work(self) -> None:
         if not self._waits:

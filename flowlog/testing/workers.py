@@ -348,6 +348,8 @@ class WorkerSimulation:
         sessions = self.sessions()
         if any(session.tasks.restoring_jobs() for session in sessions):
             return "a task is being restored"
+        if any(session.eraser.is_busy for session in sessions):
+            return "a key is being erased"
         if any(one.transaction for one in self.cluster.producers.values()):
             return "a transaction is open"
         if any(x.state == "retrying" for w in self._workers() for x in w.connectors.statuses()):

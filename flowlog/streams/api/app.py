@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     from flowlog.registry.client import Registry
     from flowlog.streams.connection.connection import Connection
     from flowlog.streams.connectors.protocols import Sink, Source
+    from flowlog.streams.control.forget_plan import ForgetStep
     from flowlog.streams.queries.local import QueryService
 
     from .connectors import SourceDecorator
@@ -729,6 +731,7 @@ class DeclaredApp:
         init: Callable[[], S] | None = None,
         remember: Duration = "7d",
         partitions: int | None = None,
+        erasable: bool = False,
     ) -> Aggregate[str, S]: ...
     @overload
     def aggregate(
@@ -740,6 +743,7 @@ class DeclaredApp:
         init: Callable[[], S] | None = None,
         remember: Duration = "7d",
         partitions: int | None = None,
+        erasable: bool = False,
     ) -> Aggregate[K, S]: ...
     def aggregate(
         self,
@@ -750,16 +754,25 @@ class DeclaredApp:
         init: Callable[[], S] | None = None,
         remember: Duration = "7d",
         partitions: int | None = None,
+        erasable: bool = False,
     ) -> Aggregate[Any, S]:
         """Declare an event-sourced aggregate, with the topics APP-NAME-commands, -events and -outcomes.
 
         Args:
             state: the type of a key's state. A new key starts as `state()`, or as `init()`.
+            erasable: encrypt the events with a secret for each key, which `forget` destroys.
             remember: for at least this long, a command with a known id gets its first outcome again.
             partitions: the partition count of its topics, if they are created. It must never change.
         """
         return Aggregate(
-            self, name, state=state, key=key, init=init, remember=remember, partitions=partitions
+            self,
+            name,
+            state=state,
+            key=key,
+            init=init,
+            remember=remember,
+            partitions=partitions,
+            erasable=erasable,
         )
 
     @overload
@@ -1047,6 +1060,35 @@ class DeclaredApp:
 
         calls.refuse_in_step("app.caught_up()", "it would wait for itself")
         await calls.caught_up(self._connection(), self._queries(), timeout, sinks=sinks)
+
+    async def forget(
+        self,
+        key: object,
+        *,
+        tables: Collection[object] | None = None,
+        dry_run: bool = False,
+        timeout: Duration = "5m",  # noqa: ASYNC109 - it names what is missing
+    ) -> list[ForgetStep]:
+        """Erase a key's rows, windows, timers and dead letters for good, also from the tables' sinks.
+
+        Returns the plan: what happens to each table, and where bytes remain. Each entry has
+        `action`, `kind`, `name` and `detail`.
+
+        Args:
+            tables: tables, aggregates or names of steps. By default all whose keys have this type.
+            dry_run: only return the plan.
+
+        Raises:
+            StateError: CANNOT_FORGET; nothing has changed.
+            ClientError: TIMED_OUT; the workers still erase the key.
+        """
+        import anyio.to_thread
+
+        from flowlog.streams.connection import calls, forgetting
+
+        calls.refuse_in_step("app.forget()", "it would wait for itself")
+        run = partial(forgetting.forget, self._connection(), key, tables, timeout, dry_run=dry_run)
+        return await anyio.to_thread.run_sync(run, abandon_on_cancel=True)
 
     # For the parts of an app
 

@@ -48,6 +48,11 @@ EVENTS_CONFIG: Final = {
 TIMEOUT: Final = "30s"
 ENTRIES_AT_A_TIME: Final = 100
 DAY_MS: Final = 86_400_000
+SECRETS_CONFIG: Final = {
+    "cleanup.policy": "compact",
+    "segment.ms": str(DAY_MS),
+    "max.compaction.lag.ms": str(DAY_MS),
+}
 KEPT_MIN_MS: Final = 7 * DAY_MS
 """Commands and outcomes are kept at least this long, for workers that are down."""
 
@@ -71,6 +76,7 @@ class Aggregate(Generic[K, S]):
         init: Callable[[], S] | None,
         remember: Duration,
         partitions: int | None,
+        erasable: bool = False,
     ) -> None:
         if app.processing != "exactly_once":
             raise ConfigError(
@@ -79,7 +85,8 @@ class Aggregate(Generic[K, S]):
             )
         self._app, self.name = app, checked_name(name, "aggregate")
         topics = AggregateTopics(*(f"{app.name}-{name}-{one}" for one in AggregateTopics._fields))
-        if taken := sorted(app._topics.keys() & set(topics)):
+        secrets_topic = f"{app.name}-{name}-secrets" if erasable else ""
+        if taken := sorted(app._topics.keys() & {*topics, secrets_topic}):
             raise ConfigError(f"topic {taken[0]!r} is declared twice", hint=f"{name} declares it")
         model = Model(
             name,
@@ -90,6 +97,7 @@ class Aggregate(Generic[K, S]):
             deciders={},
             appliers={},
             remember_ms=to_ms(remember),
+            secrets_topic=secrets_topic,
         )
         key_serde = key_serde_for(key)
         self._node = DeciderNode(
@@ -124,7 +132,15 @@ class Aggregate(Generic[K, S]):
         # A command stays until its whole segment has expired. Without its outcome, a reset would
         # decide a rejected one again.
         configs = commands, EVENTS_CONFIG, {"retention.ms": str(kept_ms + 2 * DAY_MS)}
-        serdes = model.commands.serde(), model.events.serde(), BYTES
+        serdes = (
+            model.commands.serde(),
+            BYTES if model.secrets_topic else model.events.serde(),
+            BYTES,
+        )
+        if name := model.secrets_topic:
+            app._topics[name] = Topic(
+                app, name, key_serde=BYTES, value_serde=BYTES, partitions=1, config=SECRETS_CONFIG
+            )
         for name, config, serde in zip(model.topics, configs, serdes, strict=True):
             options: Any = {"key_serde": node.key_serde, "partitions": partitions, "config": config}
             app._topics[name] = Topic(app, name, value_serde=serde, **options)

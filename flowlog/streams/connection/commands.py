@@ -17,6 +17,7 @@ from flowlog.base.background import in_background, new_future
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.errors import ConfigError
+from flowlog.streams.control.event_secrets import EventSecrets
 from flowlog.streams.errors import (
     CommandError,
     OutcomeUnknown,
@@ -25,6 +26,7 @@ from flowlog.streams.errors import (
     VersionConflict,
 )
 from flowlog.streams.operators import command_records as records
+from flowlog.streams.operators import sealed_events as sealed
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.queries.texts import Time, time_span
@@ -45,6 +47,8 @@ KNOWN_KEYS: Final = 10_000
 STORE_WAIT_S: Final = 5.0
 """A worker writes its stores just after the commit that has the outcome."""
 STORE_CHECK_S: Final = 0.002
+ERASED_AFTER_S: Final = 0.05
+"""If a store lacks a version for this long, the key may have been erased."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +96,10 @@ class Commands:
         self._following: Future[object] | None = None
         self._token, self._numbers = uuid4().hex.encode(), count()
         self._waiting: dict[bytes, Future[ReceivedRecord]] = {}
-        self._versions: dict[bytes, int] = {}
+        self._versions: dict[bytes, tuple[int, int]] = {}
+        """By key, its era and its version, which begins again after an erasure."""
+        topic = node.model.secrets_topic
+        self._secrets = EventSecrets(connection.admin, topic) if topic else None
 
     # Commands
 
@@ -193,7 +200,7 @@ class Commands:
     def _outcome(self, answer: ReceivedRecord) -> Outcome[Any] | None:
         """None if the state has to be made from the events: it is large, or of an earlier type."""
         verdict = records.decode_verdict(answer.value or b"")
-        self._note_version(answer.key or b"", verdict.version)
+        self._note_version(answer.key or b"", sealed.era_in(dict(answer.headers)), verdict.version)
         if verdict.status == "rejected":
             raise Reject(verdict.reason)
         if verdict.status == "conflict":
@@ -216,11 +223,16 @@ class Commands:
         events = [decode(value or b"") for name, value in answer.headers if name == records.EVENT]
         return Outcome(events, verdict.version, state, verdict.repeated)
 
-    def _note_version(self, key: bytes, version: int) -> None:
+    def _note_version(self, key: bytes, era: int, version: int) -> None:
         with self._lock:
-            self._versions[key] = max(version, self._versions.pop(key, 0))
+            self._versions[key] = max((era, version), self._versions.pop(key, (0, 0)))
             if len(self._versions) > KNOWN_KEYS:
                 del self._versions[next(iter(self._versions))]
+
+    def _known_version(self, key: bytes) -> int:
+        """The version of the key's last outcome; 0 if the key has been erased since."""
+        era, version = self._versions.get(key, (0, 0))
+        return 0 if self._secrets and self._secrets.is_destroyed(key, era) else version
 
     # Reading
 
@@ -237,9 +249,16 @@ class Commands:
 
     def state(self, key: Any, queries: QueryService) -> Any:
         """The state in the key's worker, and at least that of the outcomes so far."""
-        wanted, end_s = self._versions.get(self._key_bytes(key), 0), time.monotonic() + STORE_WAIT_S
+        wanted, end_s = self._known_version(self._key_bytes(key)), time.monotonic() + STORE_WAIT_S
         while True:
             version, state = stored_state(self._node, key, queries)
+            if (
+                version < wanted
+                and self._secrets
+                and time.monotonic() > end_s - STORE_WAIT_S + ERASED_AFTER_S
+            ):
+                self._secrets.read()
+                wanted = self._known_version(self._key_bytes(key))
             if version >= wanted:
                 return state
             if time.monotonic() > end_s:
@@ -273,12 +292,14 @@ class Commands:
         """
         wanted, topic = self._key_bytes(key), self._model.topics.events
         part = Partition(topic, partition_of(wanted, len(self._connection.partitions([topic]))))
-        known, end_s = self._versions.get(wanted, 0), time.monotonic() + STORE_WAIT_S
+        if self._secrets:
+            self._secrets.read()
+        known, end_s = self._known_version(wanted), time.monotonic() + STORE_WAIT_S
         version, start = 0, None
         while True:
             end = self._connection.offsets([part], "now")[part]
             for record in self._connection.read(part, start, end):
-                if record.key == wanted:
+                if record.key == wanted and not self._is_erased(record):
                     if not version and dict(record.headers).get(records.VERSION) != b"1":
                         version = yield from self._earlier_history(part, wanted)
                     version += 1
@@ -298,10 +319,14 @@ class Commands:
         for number in earlier_partitions(home.number, len(connection.partitions([home.topic]))):
             part = Partition(home.topic, number)
             for record in connection.read(part, None, connection.offsets([part], "now")[part]):
-                if record.key == key:
+                if record.key == key and not self._is_erased(record):
                     version += 1
                     yield self._entry(record, version)
         return version
+
+    def _is_erased(self, record: ReceivedRecord) -> bool:
+        era = sealed.era_in(dict(record.headers))
+        return self._secrets is not None and self._secrets.is_destroyed(record.key or b"", era)
 
     def _entry(self, record: ReceivedRecord, version: int) -> HistoryEntry:
         headers = dict(record.headers)
@@ -310,7 +335,14 @@ class Commands:
                 record.topic, record.partition, record.offset, record.key, version
             )
         command_id = (headers.get(records.ID) or b"").decode(errors="backslashreplace")
-        event = self._model.events.decode(record.value or b"")
+        key, value = record.key or b"", record.value or b""
+        if sealed.ERA in headers:
+            if self._secrets is None:
+                raise sealed.not_erasable(self._model.name)
+            value = sealed.unseal(
+                self._secrets.find(key, sealed.era_in(headers)), key, value, headers
+            )
+        event = self._model.events.decode(value)
         return HistoryEntry(version, record.timestamp_ms, event, command_id or None)
 
     def _key_bytes(self, key: Any) -> bytes:

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any, Final, Literal
 
 from flowlog.base.background import in_background, new_future
@@ -21,6 +21,7 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import TopicIdentity
 from flowlog.errors import FlowlogError
+from flowlog.streams.ports import Admin
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.topology.topology import Topology
 
@@ -41,7 +42,8 @@ class Connection(ABC):
 
     is_test = False
 
-    def __init__(self, topology: Topology, queries: QueryService) -> None:
+    def __init__(self, topology: Topology, queries: QueryService, admin: Admin) -> None:
+        self.admin = admin
         self.topology = topology
         self.queries = queries
         """Serves table queries while no worker runs in this process."""
@@ -92,6 +94,16 @@ class Connection(ABC):
     @abstractmethod
     def _release(self) -> None:
         """Finish the queued sends, and close the clients."""
+
+    # Commands
+
+    def administering(self) -> AbstractContextManager[object]:
+        """A command that changes the cluster through `admin` runs inside it."""
+        return nullcontext()
+
+    def let_workers_run(self, duration_s: float) -> None:
+        """Such a command waits for the workers."""
+        time.sleep(duration_s)
 
     # Reading
 

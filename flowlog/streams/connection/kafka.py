@@ -50,7 +50,8 @@ class KafkaConnection(Connection):
         """
         settings = settings.pinned()
         self.cluster = Cluster(settings, retries_timeouts=True)
-        super().__init__(app.topology(), RoutedTables(QueryClient(self.cluster, app.topology())))
+        queries = RoutedTables(QueryClient(self.cluster, app.topology()))
+        super().__init__(app.topology(), queries, admin_of(self.cluster))
         self._identities: dict[str, TopicIdentity] = {}
         self._deleted: set[str] = set()
         self._find_declared_topics(app.partitions)

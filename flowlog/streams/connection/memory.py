@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
+from contextlib import AbstractContextManager
 from itertools import count
 from typing import Any, Final, Literal, Protocol
 
@@ -13,6 +14,7 @@ from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import TopicIdentity
 from flowlog.streams.partitioner import partition_of
+from flowlog.streams.ports import Admin
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.records import Headers
 from flowlog.streams.topology.topology import Topology
@@ -42,6 +44,8 @@ class Driver(Protocol):
         partition: int | None,
     ) -> None: ...
 
+    def _run_worker(self) -> None: ...
+
     def _end_offsets(self, topic: str) -> list[int]: ...
 
     def _messages(self, topic: str, partition: int, offset: int) -> Sequence[Any]: ...
@@ -52,8 +56,10 @@ class MemoryConnection(Connection):
 
     is_test = True
 
-    def __init__(self, topology: Topology, queries: QueryService, driver: Driver) -> None:
-        super().__init__(topology, queries)
+    def __init__(
+        self, topology: Topology, queries: QueryService, admin: Admin, driver: Driver
+    ) -> None:
+        super().__init__(topology, queries, admin)
         self._driver = driver
         self._changed = threading.Condition()
         self._turns = count()
@@ -91,6 +97,12 @@ class MemoryConnection(Connection):
 
     def now_ms(self) -> int:
         return self._driver.now_ms
+
+    def administering(self) -> AbstractContextManager[object]:
+        return self._changed
+
+    def let_workers_run(self, duration_s: float) -> None:
+        self._driver._run_worker()
 
     def _release(self) -> None:
         with self._changed:

@@ -6,20 +6,26 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, Literal
 
+from msgspec import UNSET
+
 from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.client.errors import topic_not_found
 from flowlog.client.offsets import (
     Partition,
 )
-from flowlog.streams.dead_letters import Entry, Letter, State, letters_of
+from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, letters_of
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.stored.erasures import Erasure
+from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import dlq_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .logs import LetterLog
 
 CHECK_S: Final = 0.2
+ERASED: Final = "its key was erased"
 READ_AGAIN: Final = "the app was reset, and reads the record again"
 
 
@@ -101,6 +107,25 @@ class AppLetters:
 def open_letters(admin: Admin, app: str, topology: Topology | None) -> list[Letter]:
     """Those that were neither replayed nor dropped."""
     return [one for one in AppLetters(admin, app, topology).read() if not one.is_settled]
+
+
+def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, waits: bool) -> int:
+    """Drop the open letters of an erased key; return how many. `waits`: see `AppLetters.read`."""
+    erased, store = ErasedKeys(topology, {}), AppLetters(admin, topology.app, topology)
+    erased.add(request)
+    steps = {
+        (one.name, one.replay_role): one for one in all_steps(topology) if not one.written_topic
+    }
+
+    def is_erased(letter: Letter) -> bool:
+        given, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
+        key = letter.key if given is None or given.key is UNSET else given.key
+        step = steps.get((letter.step, given.role)) if given else None
+        return erased.erasure_of_letter(step, key, message) > 0
+
+    letters = [one for one in store.read(waits=waits) if not one.is_settled and is_erased(one)]
+    store.ask(letters, "dropped", ERASED)
+    return len(letters)
 
 
 def refuse_unsent_commands(app: str, letters: Iterable[Letter], command: str) -> None:

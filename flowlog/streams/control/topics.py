@@ -60,7 +60,7 @@ def prepare_topics(
     for name in tables:
         _warn_of_retention(admin, name)
     for topic in topology.external_topics:
-        if topic.name in (one.events for one in topology.aggregate_topics()):
+        if topic.name in topology.irreplaceable_topics():
             _check_settings(admin, topic.name, topic.config)
         _warn_of_other_settings(admin, topic.name, topic.config)
     wanted = check_partition_counts(topology, existing)

@@ -39,6 +39,7 @@ from flowlog.streams.state.entry import Entry, Flushed
 from flowlog.streams.state.store import Store
 
 from . import command_records as records
+from . import sealed_events as sealed
 from .command_records import AggregateTopics, Verdict
 from .fold import Fold
 from .keyed_table import KeyedStates
@@ -50,6 +51,8 @@ log: Final = logging.getLogger("flowlog.streams.aggregates")
 REASON_MAX: Final = 2_000
 _HEAD: Final = struct.Struct(">BQqq")
 _NEVER: Final = 2**63 - 1
+_SECRET: Final = b"s"
+"""In the side store of an erasable aggregate, the key's secret."""
 _BY_ID: Final = b"i"
 _BY_TIME: Final = b"t"
 _FORWARDED: Final = b"f"
@@ -109,6 +112,8 @@ class Model:
     deciders: dict[type, Callable[[Any, Any], Any]]
     appliers: dict[type, Callable[[Any, Any], Any]]
     remember_ms: int
+    secrets_topic: str = ""
+    """Empty unless it is erasable."""
 
     def apply(self, state: Any, event: Any) -> Any:
         """The state after an event. The function may change the state that it is given."""
@@ -175,6 +180,7 @@ class Decider(KeyedStates):
         *,
         skips_failures: bool,
         cache_entries: int,
+        keyring: sealed.Keyring | None = None,
     ) -> None:
         """`skips_failures`: whether to go on after a function has raised, and no caller hears of it."""
         fold = Fold(model.name, lambda state, _: state, lambda: None, needs_guard=False, bind=None)
@@ -184,6 +190,7 @@ class Decider(KeyedStates):
         self._model = model
         self._state_serde = state_serde
         self._ids = ids
+        self._keyring = keyring
         self._outlet = outlet
         self._skips_failures = skips_failures
         self._is_replaying = True
@@ -201,6 +208,8 @@ class Decider(KeyedStates):
         for key, raw, time_ms, message, stream_time_ms, headers in rows:
             if key is None:
                 self.dropped_count += 1
+                continue
+            if self._keyring and self._is_erased(key, message):
                 continue
             entry = self._young.get(key) or self._load(key)
             try:
@@ -262,9 +271,11 @@ class Decider(KeyedStates):
         origin = [(records.COMMAND_OFFSET, b"%d" % offset)]
         origin += [(records.ID, command_id)] if command_id else []
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
+        origin += [(sealed.ERA, b"%d" % self._keyring.era_of(key))] if self._keyring else []
         for at, event in enumerate(events):
             tags = [(records.VERSION, b"%d" % (before.version + 1 + at)), *origin]
-            send(topics.events, key, outcome.events[at], time_ms, tags, message)
+            stored = self._sealed(key, before.version + 1 + at, outcome.events[at], message)
+            send(topics.events, key, stored, time_ms, tags, message)
             yield event, EventMessage(message, outcome.events[at], tags)
         self._answer(key, outcome, origin, headers.get(records.REPLY), message)
 
@@ -369,6 +380,48 @@ class Decider(KeyedStates):
         ids.apply(ids.changes())
         return snapshot._replace(oldest_id_ms=oldest_ms)
 
+    # Secrets
+
+    def read_event(self, message: Any) -> bytes | None:
+        """The JSON of a record of the events topic; None if it was erased."""
+        key, stored, headers = message.key(), message.value(), dict(message.headers() or ())
+        if self._is_erased(key, message):
+            return None
+        if sealed.ERA not in headers:
+            return bytes(stored)
+        return self._unsealed(key, stored, message.timestamp()[1], headers)
+
+    def _is_erased(self, key: bytes, message: Any) -> bool:
+        """Whether it is an event or an outcome from before the key's last erasure."""
+        era = self._keyring.era_of(key) if self._keyring else 0
+        is_own = era > 0 and message.topic() != self._model.topics.commands
+        return is_own and sealed.era_in(dict(message.headers() or ())) < era
+
+    def _sealed(self, key: bytes, version: int, event: bytes, message: Any) -> bytes:
+        """A key's first event makes its secret. Both are written in one transaction."""
+        if (keyring := self._keyring) is None:
+            return event
+        if (secret := self._ids.get(_SECRET)) is UNSET:
+            secret = self._keep_secret(keyring.random_bytes(sealed.SECRET_BYTES))
+            name, now_ms = sealed.secret_name(key, keyring.era_of(key)), self._outlet.wall_clock()
+            self._outlet.send(self._model.secrets_topic, name, secret, now_ms, None, message)
+        return sealed.seal(secret, keyring.random_bytes(sealed.NONCE_BYTES), key, version, event)
+
+    def _unsealed(
+        self, key: bytes, stored: bytes, time_ms: int, headers: Mapping[str, Any]
+    ) -> bytes:
+        if self._keyring is None:
+            raise sealed.not_erasable(self._model.name)
+        self._ids.begin(key, time_ms)
+        if (secret := self._ids.get(_SECRET)) is UNSET:
+            secret = self._keep_secret(self._keyring.find(key, sealed.era_in(headers)))
+        return sealed.unseal(secret, key, stored, headers)
+
+    def _keep_secret(self, secret: bytes) -> bytes:
+        self._ids.put(_SECRET, secret)
+        self._ids.apply(self._ids.changes())
+        return secret
+
     # Its own records
 
     def _on_event(
@@ -382,6 +435,8 @@ class Decider(KeyedStates):
         if given != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
             where = message.topic(), message.partition(), message.offset()
             raise records.broken_events(*where, entry.key, before.version + 1)
+        if sealed.ERA in headers:
+            raw = self._unsealed(entry.key, raw, time_ms, headers)
         state = self._applied(before.state, [raw])
         offset = self._note_command(entry.key, time_ms, message, headers)
         after = Snapshot(

@@ -6,7 +6,7 @@ commit. After a commit everything is clean, and only then are the least recently
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from flowlog.streams.records import UNSET, Tombstone
@@ -59,6 +59,13 @@ class KeyedStates(Table):
             if self._fold.result is not None:
                 value = self._fold.result.of(value)
         return value, entry.timestamp_ms
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        for key in row_keys:
+            entry = self._young.get(key) or self._load(key)
+            entry.value, entry.is_dirty = UNSET, True
+            self._dirty.append(entry)
+        return True
 
     def dirty_count(self) -> int:
         return len(self._dirty)

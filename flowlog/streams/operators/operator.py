@@ -7,7 +7,7 @@ a new operator on the store, so an operator must keep nothing beyond a `flush` t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any
 
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
@@ -58,6 +58,14 @@ class Operator:
     def is_holding(self) -> bool:
         """Whether it holds results back until time advances."""
         return self.held_until_ms() is not None
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        """Right after a commit: have the next one delete these stored rows.
+
+        If it returns False, the task deletes the rows and builds a new operator. That will not do
+        for an operator that other steps refer to.
+        """
+        return False
 
     def dirty_count(self) -> int:
         """How many rows the next commit writes, at most."""

@@ -38,6 +38,9 @@ class RateLimit:
             if held is not None:
                 due_ms, old = held[0], _decode(held[1])[2]
             self._schedule.put(key, due_ms, _encode((timestamp_ms, encoded, old)))
+        while self._schedule.urgent:
+            if held := self._schedule.get(key := self._schedule.urgent.pop()):
+                self._schedule.put(key, stream_time_ms, held[1])
         self._committed_ms = stream_time_ms
         flushed.updates = []
         until_ms = TIME_MAX_MS if self._schedule.releases_updates else stream_time_ms

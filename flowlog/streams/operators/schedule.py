@@ -7,7 +7,7 @@ Only keys and times are in memory. A stored value is the due time, then the payl
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from heapq import heapify, heappop, heappush
 from typing import Final
 
@@ -25,6 +25,8 @@ class Schedule(Operator):
     def __init__(self, store: Store) -> None:
         super().__init__()
         self._store = store
+        self.urgent: list[bytes] = []
+        """The keys whose held updates are due at the next commit; see `RateLimit`."""
         self._writes = PendingWrites()
         self._unwritten: dict[bytes, bytes] = {}
         self._due_ms = {key: _unpack(stored)[0] for key, stored in store.scan(b"", None)}
@@ -71,6 +73,11 @@ class Schedule(Operator):
         _, note = self._read(key)
         self.remove(key)
         return key, due_ms, note
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        for key in row_keys:
+            self.remove(key)
+        return True
 
     def dirty_count(self) -> int:
         return len(self._writes)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from flowlog.streams.records import Tombstone
@@ -38,6 +38,8 @@ class SourceTable(Table):
         self._store = store
         self._serde = serde
         self._latest: dict[bytes, tuple[bytes | None, int]] = {}
+        # The deletes of `erase`, in a table that emits each row at once.
+        self._erased: list[Update] = []
         # Flushed, and perhaps not in the store yet.
         self._flushed: dict[bytes, tuple[bytes | None, int]] = {}
         # Cached lookups, as of the last flush.
@@ -78,6 +80,11 @@ class SourceTable(Table):
                     self._decoded.clear()
                 self._decoded[key] = found
         return found
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        rows = [(key, None, max(time_ms, self._look_up(key)[1]), None, time_ms) for key in row_keys]
+        self._erased = self.process(rows) or []
+        return True
 
     def dirty_count(self) -> int:
         return len(self._latest)
@@ -135,7 +142,8 @@ class EachRowTable(SourceTable):
         return updates
 
     def _updates(self) -> list[Update]:
-        return []
+        updates, self._erased = self._erased, []
+        return updates
 
     def _emitted(self, key: bytes) -> bytes | None:
         return self._latest[key][0] if key in self._latest else super()._emitted(key)

@@ -307,7 +307,7 @@ class SpanTable(WindowedFold):
         self._closed = deque(sorted(self._closed, key=_by_end))
         for noted_key, (since_ms, note) in self._noted.items():
             span = found.get(unflagged(noted_key)) or self._unlisted(unflagged(noted_key))
-            span.emitted_before = tuple(_split(note))
+            span.emitted_before = tuple(emitted_keys_in(note))
             self._waiting.note(span, since_ms)
 
     def _unlisted(self, stored_key: bytes) -> Span:
@@ -330,7 +330,8 @@ def _by_end(span: Span) -> tuple[int, bytes, int]:
     return span.end_ms, span.key, span.start_ms
 
 
-def _split(note: bytes) -> Iterator[bytes]:
+def emitted_keys_in(note: bytes) -> Iterator[bytes]:
+    """The keys under which a waiting window was last emitted."""
     at = 0
     while at < len(note):
         (length,) = _LENGTH.unpack_from(note, at)

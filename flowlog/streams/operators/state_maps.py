@@ -9,7 +9,7 @@ Entry keys sort as their bytes do. An `int` takes eight bytes, big-endian, with 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from heapq import merge
 from itertools import groupby, islice
 from operator import index
@@ -120,6 +120,13 @@ class StateMaps(Operator):
                 self._writes.put(self._prefix + key, value, self._timestamp_ms, is_new=is_new)
 
     # Commits
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        for row_key in row_keys:
+            prefix, key = split_row_key(row_key)
+            self._unwritten.setdefault(prefix, {})[key] = None
+            self._writes.delete(row_key, time_ms)
+        return True
 
     def dirty_count(self) -> int:
         return len(self._writes)

@@ -11,7 +11,7 @@ import heapq
 import logging
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
@@ -112,6 +112,13 @@ class TableHistory(Operator):
                         "%s is full: joins may find newer rows. Raise --state-memory", self._name
                     )
                 self.lost_count += 1
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        for row_key in row_keys:
+            self._rows.pop(unpack_value(row_key)[1], None)
+            self._writes.delete(row_key, time_ms)
+        self._oldest = sorted(one for one in self._oldest if one[1] in self._rows)
+        return True
 
     def dirty_count(self) -> int:
         return len(self._writes)

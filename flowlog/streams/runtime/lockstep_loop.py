@@ -37,6 +37,8 @@ class LockstepLoop(TaskLoop):
             return self._steps.check_wait_s()
         if self.holds_commits:
             return inf
+        if self._eraser.is_busy or any(task.waits_for_erasure for task in tasks):
+            return self.begin_pause()
         if self._has_more_work or any(t.is_dirty or t.wall_timers.may_be_due for t in tasks):
             return 0.0
         if any(map(self._walker.has_work, tasks)):

@@ -149,5 +149,5 @@ def _is_free(task: Task) -> bool:
     """A commit without offsets would not fence a worker that has lost the task."""
     calls = task.calls
     is_busy = calls.is_waiting or calls.owes_commit or task.pipeline.is_flushing
-    is_busy |= task.backfills.holds_input
+    is_busy |= task.backfills.holds_input or task.waits_for_erasure
     return task.is_loaded and bool(task.next_offsets) and not is_busy

@@ -78,7 +78,7 @@ class RowWalker:
         for task in tasks:
             if has_batch and now_s() >= end_s:
                 break
-            if self.has_work(task) and _is_free(task):
+            if self.has_work(task) and task.is_at_commit:
                 advance = self._walk if task.walks.pending else self._resync
                 try:
                     has_batch |= advance(task, lambda: now_s() >= end_s)
@@ -173,9 +173,3 @@ class RowWalker:
             if ask():
                 self._passed.add(barrier)
         return barrier in self._passed
-
-
-def _is_free(task: Task) -> bool:
-    calls = task.calls
-    is_busy = calls.is_waiting or calls.owes_commit or task.pipeline.is_flushing
-    return not (is_busy or task.is_dirty)

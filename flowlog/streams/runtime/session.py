@@ -6,11 +6,12 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from types import TracebackType
 from typing import Final, Self
 
 from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.event_secrets import EventSecrets
 from flowlog.streams.control.matches import MatchWatch
 from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.errors import StateError
@@ -31,10 +32,12 @@ from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.state.budget import StateMemory
+from flowlog.streams.stored.erased_keys import ErasedKeys
 
 from .backfiller import Backfiller
 from .commit_check import CommitsLostError
 from .committer import Committer
+from .eraser import Eraser
 from .intake import Intake
 from .links import Links
 from .lockstep_loop import LockstepLoop
@@ -160,6 +163,8 @@ class Session:
             options.memory,
             pulse,
             options.counters,
+            ErasedKeys(topology, topics.ids),
+            cache(lambda topic: EventSecrets(links.admin, topic).find),
         )
         check = StateCheck(
             around, topics.find_definition, topics.cluster_id, settings.option, topics.definition
@@ -182,6 +187,7 @@ class Session:
         self.replays = stack.enter_context(closing(Replays(transport, links, steps)))
         self.walker = stack.enter_context(closing(RowWalker(links, steps, options.open_store)))
         self.committer = Committer(links, tasks, intake, steps, polls)
+        self.eraser = stack.enter_context(closing(Eraser(links, steps, around)))
         self.membership = Membership(links, tasks, intake, self.committer, polls)
         self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
             links,
@@ -190,6 +196,7 @@ class Session:
             membership=self.membership,
             intake=intake,
             steps=steps,
+            eraser=self.eraser,
             timekeeper=Timekeeper(links, tasks, steps, polls),
             committer=self.committer,
             backfiller=stack.enter_context(closing(Backfiller(links, steps))),

@@ -14,6 +14,7 @@ from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .backfiller import Backfiller
 from .committer import REDONE, Committer
+from .eraser import Eraser
 from .history_watch import HistoryWatch
 from .intake import Intake
 from .links import Links
@@ -27,6 +28,7 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 
 BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits catch up sooner
 DIRTY_KEYS_MAX: Final = 100_000
+ERASURE_COMMITS: Final = 3
 IDLE_POLL_S: Final = 0.1
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
@@ -47,6 +49,7 @@ class TaskLoop:
         intake: Intake,
         steps: StepRunner,
         timekeeper: Timekeeper,
+        eraser: Eraser,
         committer: Committer,
         backfiller: Backfiller,
         replays: Replays,
@@ -61,6 +64,7 @@ class TaskLoop:
         self._intake = intake
         self._steps = steps
         self._timekeeper = timekeeper
+        self._eraser = eraser
         self._committer = committer
         self._backfiller = backfiller
         self._histories = HistoryWatch(links)
@@ -90,6 +94,7 @@ class TaskLoop:
             self._membership.raise_restart()
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
+            self._erase()
             self._backfiller.read(self._tasks.running.values(), self._timekeeper.free_tasks)
             if self._replays.has_requests:
                 self._replays.run(self._tasks_to_run())
@@ -125,6 +130,13 @@ class TaskLoop:
         self._timekeeper.polls.note_poll(self._clock.monotonic_s(), is_behind=is_behind)
         self._restorer.has_busy_tasks = is_behind
         return polled, is_behind
+
+    def _erase(self) -> None:
+        """A task commits its work so far, and then its step in an erasure."""
+        for _ in range(ERASURE_COMMITS):
+            if not self._eraser.run(self._tasks.running.values()):
+                return
+            self._commit()
 
     def _poll_wait_s(self) -> float:
         if self._backfiller.is_reading or self._walker.is_busy:

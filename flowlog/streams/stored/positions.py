@@ -18,6 +18,7 @@ from msgspec import structs
 from flowlog.streams.formats import FORMAT, UNNUMBERED, WALKING_FORMAT, check_format
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
+from .erasures import NO_ERASURE, ErasureProgress
 from .first_format import decode_first_commit
 
 log: Final = logging.getLogger("flowlog.streams.start")
@@ -148,6 +149,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     owner: str = msgspec.field(default="", name="h")
     producer: str = msgspec.field(default="", name="p")
     member: str = msgspec.field(default="", name="m")
+    erasure: ErasureProgress = msgspec.field(default=NO_ERASURE, name="er")
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
@@ -202,7 +204,11 @@ class _InlineDefinition(msgspec.Struct):
 def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
-    number = WALKING_FORMAT if position.walks or position.migrations else FORMAT
+    number = (
+        WALKING_FORMAT
+        if position.walks or position.migrations or position.erasure.number
+        else FORMAT
+    )
     return f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
 
 

@@ -12,6 +12,7 @@ WALL_TIMERS_SUFFIX: Final = "-wall-timers"
 CRON_SUFFIX: Final = "-cron"
 ROUTED_SUFFIX: Final = "-flowlog-routed-repartition"
 PLACEMENT_SUFFIX: Final = ".flowlog-placement"
+ERASURES_SUFFIX: Final = ".flowlog-erasures"
 RESET_SUFFIX: Final = ".flowlog-reset"
 CONNECTORS_SUFFIX: Final = ".flowlog-connectors"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
@@ -102,6 +103,11 @@ def reset_topic(app: str) -> str:
 def connector_log_topic(app: str) -> str:
     """The log of resyncs, and of other events of an app's connectors, shared by all its versions."""
     return name_and_version(app)[0] + CONNECTORS_SUFFIX
+
+
+def erasure_topic(app: str) -> str:
+    """The log of the keys that an app has forgotten. All versions share it, and a reset keeps it."""
+    return name_and_version(app)[0] + ERASURES_SUFFIX
 
 
 def dlq_topic(app: str) -> str:

@@ -18,7 +18,14 @@ from typing import Any
 
 from flowlog.streams.errors import TopologyError
 
-from .names import CONNECTORS_SUFFIX, PLACEMENT_SUFFIX, RESET_SUFFIX, TYPES_SUFFIX, name_and_version
+from .names import (
+    CONNECTORS_SUFFIX,
+    ERASURES_SUFFIX,
+    PLACEMENT_SUFFIX,
+    RESET_SUFFIX,
+    TYPES_SUFFIX,
+    name_and_version,
+)
 from .nodes import Node, SinkNode, SourceNode
 from .rekeying import leads_to_state
 from .topics import Topic, TopicPattern
@@ -65,7 +72,7 @@ def pattern_of(topology: Topology, topic: str) -> TopicPattern | None:
     """
     found = [pattern for pattern in topology.patterns if pattern.regex.fullmatch(topic)]
     is_internal = topic.startswith("__") or topic.endswith(
-        (CONNECTORS_SUFFIX, RESET_SUFFIX, PLACEMENT_SUFFIX, TYPES_SUFFIX)
+        (CONNECTORS_SUFFIX, ERASURES_SUFFIX, RESET_SUFFIX, PLACEMENT_SUFFIX, TYPES_SUFFIX)
     )
     if not found or is_internal or _is_own(topology, topic):
         return None

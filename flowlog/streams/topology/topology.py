@@ -275,6 +275,11 @@ class Topology:
         """The topics of each of its aggregates."""
         return [node.model.topics for _, node in self.stores() if isinstance(node, DeciderNode)]
 
+    def irreplaceable_topics(self) -> set[str]:
+        """The topics of its aggregates' events and secrets."""
+        models = [node.model for _, node in self.stores() if isinstance(node, DeciderNode)]
+        return {name for one in models for name in (one.topics.events, one.secrets_topic) if name}
+
     def joined_table_topics(self) -> set[str]:
         """The topics of tables that meet a stream, whose records need each row as of their time."""
         return {

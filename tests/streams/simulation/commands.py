@@ -2,6 +2,8 @@
 
 from contextlib import contextmanager
 
+from flowlog.streams.control.forget import apply_forget, survey_forget
+from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.rebuild import Rebuild
 from flowlog.streams.control.repartition import apply_repartition, survey_repartition
 from flowlog.streams.control.repartition_plan import plan_repartition
@@ -13,6 +15,7 @@ from flowlog.streams.control.sink_resync import (
     sink_named,
     wait_for_repair,
 )
+from flowlog.streams.queries.texts import key_from_text
 
 
 def reset(app, *, has_code=True, begin=FROM_START, own_topics=None):
@@ -28,6 +31,19 @@ def repartition(app, partitions):
     def run(admin):
         facts = survey_repartition(admin, app.topology())
         apply_repartition(admin, plan_repartition(facts, partitions))
+
+    return run
+
+
+def forget(app, key, tables=()):
+    def run(admin):
+        topology = app.topology()
+        plan = plan_forget(
+            topology, key, lambda node: key_from_text(node.state_key_serde, key), tables
+        )
+        return apply_forget(
+            admin, topology, survey_forget(admin, topology, plan), admin.clock.sleep
+        )
 
     return run
 

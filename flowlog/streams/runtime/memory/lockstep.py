@@ -28,7 +28,7 @@ from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
-from flowlog.streams.topology.names import dlq_topic, replay_topic, resync_topic
+from flowlog.streams.topology.names import dlq_topic, erasure_topic, replay_topic, resync_topic
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
@@ -171,6 +171,8 @@ class LockstepWorker:
             return
         if resync_topic(self.topology.app) in self.cluster.topics:
             self.session.walker.requests.read()
+        if erasure_topic(self.topology.app) in self.cluster.topics:
+            self.session.eraser.log.read()
         while True:
             loop = self._step(self.session, holds_commits=not commit)
             if commit and self._has_unread_input(self.session):

@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import time
 import traceback
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -58,6 +58,8 @@ class Failures:
         self._outputs = outputs
         self._inputs = inputs
         self._replay: tuple[Node, Any, Dlq] | None = None
+        self.is_erased: Callable[[Node | None, bytes | None, Any], bool] = lambda *_: False
+        """See `OldRecords.is_old_failure`."""
 
     def expect_replay(self, step: Node, message: Any, topic: str) -> None:
         """If this message fails in this step it becomes a letter again, whatever the step's policy."""
@@ -96,6 +98,10 @@ class Failures:
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError | RegistryError) and not goes_on:
             raise error
+        key = given.key if isinstance(given, Given) else None
+        if policy != STOP and self.is_erased(step, key, message):
+            self._tally.steps["?" if step is None else step.name]["dropped"] += 1
+            return
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
         name = "?" if step is None else step.name

@@ -23,6 +23,8 @@ class Outputs:
     def __init__(self, refuse: Callable[[str, Refused], None]) -> None:
         """`refuse` is called for rows that cannot be written, with their topic."""
         self._refuse = refuse
+        self.before_send: Callable[[str, list[OutRow]], None] = lambda topic, rows: None
+        """May replace some of a topic's rows."""
         self._rows: dict[str, list[OutRow]] = {}
         self._partitions: dict[str, list[int]] = {}
         """For topics with a partitioner, the partition of each row."""
@@ -88,6 +90,7 @@ class Outputs:
         refused = []
         for topic, rows in self._rows.items():
             if rows:
+                self.before_send(topic, rows)
                 signature = self._signatures.get(topic)
                 if signature is not None:
                     rows[:] = [

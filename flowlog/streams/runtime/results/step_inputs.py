@@ -51,6 +51,7 @@ class StepInputs:
         kept = StepInput(
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
+        kept = replace(kept, era=getattr(message, "era", 0))
         if step is not None and _follows_aggregate(step) and is_event(message):
             if skips_old_events(step):
                 kept = replace(kept, outlives_reset=True)

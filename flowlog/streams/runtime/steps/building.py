@@ -53,6 +53,7 @@ class OperatorStages:
             is_repartitioned=bool(around.topology.placement.number),
             stores=pipeline.stores,
             delays_ms=self._delays_ms,
+            keyring=around.keyring,
             operators=lambda node: self.of(node).operator,
         )
 
@@ -71,6 +72,7 @@ class OperatorStages:
                 late=[self._late(node, serde) for serde in node.input_serdes],
                 counts=self._pipeline.tally.steps[node.name],
                 drops=self._drops,
+                old_records=self._pipeline.old_records,
             )
         return self._built[node]
 

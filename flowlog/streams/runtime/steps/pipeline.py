@@ -20,13 +20,14 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
-from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node
+from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node, OperatorNode
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .async_stage import AsyncStage
 from .building import OperatorStages
 from .frame_ways import FrameWay, reads_alone, writers_of
+from .old_records import OldRecords
 from .stages import OperatorStage, TaskStage
 from .step_writer import StepWriter
 from .surroundings import Surroundings
@@ -73,6 +74,9 @@ class Pipeline:
         )
         self.outputs = self.writer.outputs
         self.pool = runner
+        self.old_records = OldRecords(around.erased, topology, sub_topology)
+        self.outputs.before_send = self.old_records.add_eras
+        self.writer.failures.is_erased = self.old_records.is_old_failure
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._written_changelogs: set[str] = set()
@@ -277,6 +281,7 @@ class Pipeline:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             if not self.is_migrating:
                 stage.written(self._around.memory)
+        self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
@@ -303,6 +308,10 @@ class Pipeline:
         return self._around.topology.changelog_of(node)
 
     # Wiring
+
+    def stage_of(self, node: OperatorNode) -> OperatorStage:
+        """The stage of a step, or of one of its side stores."""
+        return self._operators.of(node)
 
     def new_ctx(self, step: Node, key_serde: Serde[Any]) -> Ctx:
         """A context for a step that runs on the task thread."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import Any, Protocol
 
@@ -14,7 +15,13 @@ from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.hidden_rows import WithoutRows
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
+from flowlog.streams.windows.keys import changelog_key_of_store, span_changelog_key_of_store
+from flowlog.streams.windows.kinds import SpanWindow
+
+from .old_records import OldRecords
 
 Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""
@@ -50,6 +57,7 @@ class OperatorStage:
         late: Sequence[Late],
         counts: Counter[Outcome],
         drops: Drops,
+        old_records: OldRecords,
     ) -> None:
         """`late` has one function for each side."""
         self.node = node
@@ -64,6 +72,9 @@ class OperatorStage:
         self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
         self._counts = counts
         self._drops = drops
+        self._context, self._old_records = context, old_records
+        self._erased = Flushed()
+        """The deletes of `erase` that the operator does not write itself."""
         self._row_bytes = USUAL_ROW_BYTES
 
     def process(self, stream_time_ms: int) -> None:
@@ -80,6 +91,9 @@ class OperatorStage:
                 if self._delay_ms is not None:
                     now = (self.now_ms,)
                     rows[:] = [row[:4] + now + row[5:] for row in rows]
+                if len(kept := self._old_records.without_old(self.node, rows)) < len(rows):
+                    self._counts["dropped"] += len(rows) - len(kept)
+                    rows[:] = kept
                 given = rows if operator.before_process is None else operator.before_process(rows)
                 if results := operator.process(given, side):
                     self._then(results)
@@ -103,6 +117,23 @@ class OperatorStage:
             count += 1
         return count
 
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> None:
+        """See `Operator.erase`."""
+        if not self.operator.erase(row_keys, time_ms):
+            name, window, stores = self.node.name, self.node.window, self._context.stores
+            in_changelog = (
+                span_changelog_key_of_store
+                if isinstance(window, SpanWindow)
+                else changelog_key_of_store
+            )
+            for key in row_keys:
+                self._erased.changes.append((key, None))
+                self._erased.changelog.append((in_changelog(key) if window else key, None, time_ms))
+            self._build_on({**stores, name: WithoutRows(stores[name], row_keys)})
+
+    def _build_on(self, stores: Mapping[str, Store]) -> None:
+        self.operator = self.node.build(replace(self._context, stores=stores, now_ms=self.now_ms))
+
     def flush(self, stream_time_ms: int) -> Flushed:
         """After `process`: emit updates, and return the changes for the commit to write.
 
@@ -122,6 +153,8 @@ class OperatorStage:
             raise
         if flushed.changes:
             self._row_bytes = row_bytes(flushed.changes)
+        flushed.changes += self._erased.changes
+        flushed.changelog += self._erased.changelog
         if self.operator.after_flush is not None:
             self.operator.after_flush(flushed, self.now_ms)
         if flushed.updates:
@@ -130,6 +163,9 @@ class OperatorStage:
 
     def written(self, memory: StateMemory) -> None:
         """The commit is done. The row cache is resized to fit the memory budget."""
+        if self._erased.changes:
+            self._erased = Flushed()
+            self._build_on(self._context.stores)
         self.operator.cache_entries = memory.rows(self._row_bytes)
         self.operator.written(self.now_ms)
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from flowlog.streams.operators.sealed_events import Keyring
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.state.budget import StateMemory
+from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.topology.topology import Topology
 
 from .pulse import Pulse
@@ -27,3 +30,13 @@ class Surroundings:
     memory: StateMemory
     pulse: Pulse
     counters: Counters
+    erased: ErasedKeys
+    secrets: Callable[[str], Callable[[bytes, int], bytes]]
+    """Returns the `Keyring.find` for a topic of secrets."""
+
+    def keyring(self, aggregate: str, topic: str) -> Keyring:
+        """For the decider of an erasable aggregate."""
+        keys = self.erased.by_store[aggregate]
+        return Keyring(
+            lambda key: keys[key].number if key in keys else 0, self.secrets(topic), os.urandom
+        )

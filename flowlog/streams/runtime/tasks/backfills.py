@@ -18,7 +18,7 @@ from flowlog.client.bounded import NO_END
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators import command_records
-from flowlog.streams.operators.decider import SNAPSHOTS, EventMessage
+from flowlog.streams.operators.decider import SNAPSHOTS, Decider, EventMessage
 from flowlog.streams.refusals import cannot_backfill
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
@@ -292,6 +292,8 @@ class Backfills:
     def _known_events(self, node: DeciderNode, messages: Sequence[Any]) -> Iterator[Any]:
         """Rows for the events that the aggregate has applied. It emits the others when it reads them."""
         pipeline = self._task.pipeline
+        decider = pipeline.stage_of(node).operator
+        assert isinstance(decider, Decider), node.name
 
         @cache
         def version_of(key: bytes) -> int:
@@ -299,10 +301,12 @@ class Backfills:
             return 0 if stored is None else SNAPSHOTS.decode(unpack_value(stored)[1]).version
 
         for message in messages:
-            key, raw, time_ms = message.key(), message.value(), message.timestamp()[1]
+            key, time_ms = message.key(), message.timestamp()[1]
             headers = message.headers() or []
             version = dict(headers).get(command_records.VERSION) or b""
             if key is None or not version.isdigit() or int(version) > version_of(key):
+                continue
+            if (raw := decider.read_event(message)) is None:
                 continue
             tags = [*headers, (command_records.REPLAYED, b"")]
             try:

@@ -17,6 +17,7 @@ from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
+from flowlog.streams.runtime.steps.old_records import take_eras
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
@@ -89,6 +90,10 @@ class Task:
             if node.mirrors_topic:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
+        self.erasure = position.erasure
+        self.waits_for_erasure = bool(position.erasure.number or around.erased.requests)
+        """Whether it must take no input; see `Eraser`."""
+        self._erased = around.erased
         self.record_count = 0
         self.resync = position.resync
         self._topology = topology
@@ -159,6 +164,8 @@ class Task:
         """Buffer fetched messages, except those that it has received before."""
         if messages := self.progress.inputs[topic].only_new(messages):
             self._placement_check.sample(topic, self.partition, messages)
+            if (self.erasure.number or self._erased.requests) and topic not in self.external_topics:
+                messages = take_eras(messages)
             self.progress.add(topic, messages, now_s)
 
     def note_end(self, topic: str, end_offset: int) -> None:
@@ -179,6 +186,8 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
+        if self.waits_for_erasure:
+            return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
             self._is_dirty = True
@@ -228,6 +237,12 @@ class Task:
         """Whether there is anything to commit."""
         return self._is_dirty or self.progress.needs_commit
 
+    @property
+    def is_at_commit(self) -> bool:
+        """Whether it has done nothing since its last commit, so that its stores are current."""
+        is_busy = self.calls.is_waiting or self.calls.owes_commit or self.pipeline.is_flushing
+        return not (is_busy or self.is_dirty)
+
     def flush(self) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
 
@@ -271,6 +286,7 @@ class Task:
             sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
             first_times=self.times.first_times(),
             owner=owner,
+            erasure=self.erasure,
             producer=producer,
             finished=progress.finished,
             is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,

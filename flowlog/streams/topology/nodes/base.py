@@ -191,6 +191,11 @@ class Node:
         """The topic that it `replays`. A backfill behind it reads that topic to its very end."""
         return ""
 
+    @property
+    def secrets_topic(self) -> str:
+        """The topic with the secrets of its events, if it is an erasable aggregate."""
+        return ""
+
     # Tables
 
     @property
@@ -400,6 +405,11 @@ class StoreNode(OperatorNode):
         """Whether its stored states may be more than their JSON; see `shapes`."""
         return self.state_serde.format == "json"
 
+    @property
+    def served_step(self) -> Node:
+        """The step whose state it holds. A key that is erased there is erased here."""
+        return self
+
     def stored_key(self, key: bytes) -> bytes:
         """The store key for a key or a key prefix."""
         return key
@@ -577,6 +587,10 @@ class SideStoreNode(StoreNode):
     def window_bytes(self) -> int:
         assert self.step is not None, f"{self.name} is not compiled"
         return self.step.window_bytes
+
+    @property
+    def served_step(self) -> Node:
+        return self.step or self
 
     @property
     def is_table(self) -> bool:

@@ -20,6 +20,8 @@ from flowlog.streams.topology.topics import Topic
 from .base import SideStoreNode, UserStateNode
 from .step_context import StepContext
 
+ERASABLE: Final = "erasable=True"
+"""A text of `wiring`."""
 _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
 
 
@@ -65,6 +67,10 @@ class DeciderNode(UserStateNode):
         return self.model.topics.events
 
     @property
+    def secrets_topic(self) -> str:
+        return self.model.secrets_topic
+
+    @property
     def result_serde(self) -> Serde[Any]:
         """A version and a state."""
         decode_state = self.state_serde.decode
@@ -106,9 +112,15 @@ class DeciderNode(UserStateNode):
 
     def wiring(self, delay_ms: int) -> Iterator[str]:
         yield "events"
+        if self.model.secrets_topic:
+            yield ERASABLE
 
     def build(self, context: StepContext) -> Decider:
         raw = {n: Topic[Any, Any](n, key_serde=BYTES, value_serde=BYTES) for n in self.model.topics}
+        if secrets := self.model.secrets_topic:
+            raw[secrets] = Topic(
+                secrets, key_serde=BYTES, value_serde=BYTES, partitioner=lambda *_: 0
+            )
 
         def send(
             topic: str, key: bytes, value: bytes, at_ms: int, headers: Headers | None, message: Any
@@ -139,4 +151,5 @@ class DeciderNode(UserStateNode):
             ),
             skips_failures=self.skips_failures,
             cache_entries=context.cache_entries,
+            keyring=context.keyring(self.name, secrets) if secrets else None,
         )

@@ -311,6 +311,10 @@ class HistoryNode(StoreNode):
 
     is_table = False
 
+    @property
+    def served_step(self) -> Node:
+        return self.table
+
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         return context.operator_of(self, TableHistory).value_at
 

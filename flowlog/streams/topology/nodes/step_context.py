@@ -10,6 +10,7 @@ from flowlog.streams.context import Ctx, Send
 from flowlog.streams.functions import Parameter
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnFailure
+from flowlog.streams.operators.sealed_events import Keyring
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.store import Store
 
@@ -45,6 +46,7 @@ class StepContext:
     is_repartitioned: whether `flowlog app repartition` may have moved keys.
     new_ctx: makes an `fl.Ctx` that shows keys of this serde.
     resource: returns the object for a parameter `fl.Resource[T]`.
+    keyring: returns the secrets of an erasable aggregate, given its name and their topic.
     stores: the task's, by name.
     delays_ms: `Stage.delay_ms` of each of the task's stages.
     """
@@ -64,6 +66,7 @@ class StepContext:
     partition_of: Callable[[str, bytes], int]
     stores: Mapping[str, Store]
     delays_ms: Mapping[Node, int | None]
+    keyring: Callable[[str, str], Keyring]
     operators: Callable[[OperatorNode], Operator]
     is_repartitioned: bool = False
 

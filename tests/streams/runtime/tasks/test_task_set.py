@@ -22,6 +22,7 @@ from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.changelog import start_over
+from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.definition import Definition, StoreDefinition, define
 from flowlog.streams.topology.topology import TaskId
@@ -73,7 +74,8 @@ def tasks_of(
     counts = dict.fromkeys(app.topology().source_topics(), 2)
     ids = {"lines": "new", "app-seen-changelog": "new"}
     shared = SystemClock().now_ms, memory or StateMemory(), Pulse(), Counters()
-    around = Surroundings(app.topology(), counts, ids, nothing, nothing, *shared)
+    erased = ErasedKeys(app.topology(), ids)
+    around = Surroundings(app.topology(), counts, ids, nothing, nothing, *shared, erased, nothing)
     definitions = {"text": Definition({"seen": StoreDefinition("str json none")})}
     check = StateCheck(around, definitions.get, cluster_id, "", define(around.topology, {}))
     return TaskSet(around, lambda name, partition: store or CountedStore(), restorer, check)

@@ -1,0 +1,64 @@
+"""`app.forget` on a connection. It blocks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from typing import Any
+
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.errors import ConfigError
+from flowlog.streams.control.forget import apply_forget, survey_forget
+from flowlog.streams.control.forget_plan import ForgetStep, plan_forget
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.reading import encode_key
+
+from .calls import catching_up
+from .connection import Connection
+from .kafka import KafkaConnection
+
+
+def forget(
+    connection: Connection,
+    key: Any,
+    tables: Collection[Any] | None,
+    within: Duration,
+    *,
+    dry_run: bool,
+) -> list[ForgetStep]:
+    """See `App.forget`."""
+    connection.check_open()
+    if tables is not None and not (isinstance(tables, list | tuple | set | frozenset) and tables):
+        raise ConfigError(
+            f"tables={tables!r}", hint="a list of tables or names; leave it out for all"
+        )
+    names = [str(getattr(table, "name", table)) for table in tables or ()]
+    text = (
+        key.decode(errors="surrogateescape")
+        if isinstance(key, bytes)
+        else ""
+        if key is None
+        else str(key)
+    )
+    admin, topology, timeout_s = connection.admin, connection.topology, to_ms(within) / 1000
+    end_s, progress = time.monotonic() + timeout_s, list[str]()
+
+    def pause(duration_s: float) -> None:
+        connection.check_open()
+        if time.monotonic() > end_s:
+            raise ClientError(
+                f"{topology.app} has not forgotten the key in {timeout_s:g} s: {progress[-1]}",
+                code=TIMED_OUT,
+                hint="the workers will still erase it; call forget again to wait for them",
+            )
+        connection.let_workers_run(duration_s)
+
+    with connection.administering():
+        plan = plan_forget(topology, text, lambda node: encode_key(node, key), names)
+        plan = survey_forget(admin, topology, plan)
+        if not dry_run:
+            apply_forget(admin, topology, plan, pause, progress.append)
+    if isinstance(connection, KafkaConnection) and not dry_run:
+        with catching_up(connection, connection.queries, timeout_s, sinks=True) as done:
+            done.result(end_s - time.monotonic())
+    return list(plan.steps)

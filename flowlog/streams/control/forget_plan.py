@@ -1,0 +1,147 @@
+"""Decides which stores lose a key. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+from flowlog.errors import ConfigError
+from flowlog.streams.errors import StateError
+from flowlog.streams.stored.erasures import Erasure
+from flowlog.streams.topology import key_lineage as lineage
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.topology import Topology
+
+EncodeKey = Callable[[StoreNode], bytes]
+"""Returns the key as a store has it. Raises ConfigError if the store has keys of another type."""
+
+
+class ForgetStep(NamedTuple):
+    """What happens to a table, or where bytes remain and until when."""
+
+    action: Literal["erase", "follow", "keep", "remains"]
+    kind: str
+    name: str
+    detail: str
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetPlan:
+    request: Erasure
+    steps: tuple[ForgetStep, ...]
+
+
+def plan_forget(
+    topology: Topology, text: str, encode: EncodeKey, tables: Collection[str] = ()
+) -> ForgetPlan:
+    """The plan for a key, given as text. Without `tables`, for all that can have such a key.
+
+    Raises:
+        ConfigError: a table is unknown, or the key fits no table.
+        StateError: CANNOT_FORGET.
+    """
+    if not text:
+        raise ConfigError("the key is empty", hint="give the key to forget")
+    stores = lineage.keyed_stores(topology)
+    keys = _chosen_keys(stores, encode, tables)
+    origins: dict[str, bytes] = {}
+    spared: set[str] = set()
+    for node in (one for one in stores if not lineage.follows_tables(one)):
+        for earlier in lineage.stores_before(node, keeping_keys=True):
+            if earlier.name in keys:
+                keys.setdefault(node.name, keys[earlier.name])
+        if node.name in keys:
+            origins |= dict.fromkeys(
+                [*lineage.origins_of(node), *output_topics(node)], keys[node.name]
+            )
+        else:
+            spared |= {node.name, *lineage.origins_of(node)}
+    aggregates = [one for one in stores if one.replays and one.name in keys]
+    if plain := [one.name for one in aggregates if not one.secrets_topic]:
+        raise StateError(
+            f"aggregate {plain[0]} is not erasable: its events would bring the key back",
+            code="CANNOT_FORGET",
+            hint="declare it with erasable=True and restart the workers, or choose other tables",
+        )
+    request = Erasure(
+        text.encode(errors="surrogateescape"),
+        keys,
+        origins,
+        frozenset(spared),
+        is_everywhere=not tables,
+        secrets={one.name: one.secrets_topic for one in aggregates},
+    )
+    rewritten = lineage.rewritten_topics(topology)
+    shown = (node for node in stores if node.is_table or not lineage.follows_tables(node))
+    return ForgetPlan(request, tuple(_step(node, request, rewritten) for node in shown))
+
+
+def _chosen_keys(
+    stores: list[StoreNode], encode: EncodeKey, tables: Collection[str]
+) -> dict[str, bytes]:
+    choices = {
+        one.name: one for one in stores if not (lineage.follows_tables(one) or one.window_bytes)
+    }
+    for node in (one for one in stores if one.name in tables and one.name not in choices):
+        raise StateError(
+            f"{node.name} is computed from the rows of {_sources_of(node)}",
+            code="CANNOT_FORGET",
+            hint=f"forget those rows there, by their own keys; {node.name} then follows",
+        )
+    if unknown := set(tables) - choices.keys():
+        raise ConfigError(
+            f"the app has no table {min(unknown)!r} to erase from",
+            hint=f"it has {', '.join(choices) or 'none'}",
+        )
+    keys = {name: encode(choices[name]) for name in tables}
+    for name, node in () if tables else choices.items():
+        with suppress(ConfigError):
+            keys[name] = encode(node)
+    if choices and not keys:
+        kinds = sorted({node.state_key_serde.name for node in choices.values()})
+        raise ConfigError(
+            "no table has keys of this type", hint=f"their keys are {', '.join(kinds)}"
+        )
+    return keys
+
+
+def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> ForgetStep:
+    kind = "aggregate" if node.replays else "table" if node.is_table else "step"
+    if lineage.follows_tables(node):
+        if not is_affected(node, request.tables):
+            return ForgetStep("keep", kind, node.name, f"computed from {_sources_of(node)}")
+        detail = f"computed from the rows that {_sources_of(node)} still has, whatever their keys"
+        return ForgetStep("follow", kind, node.name, detail)
+    detail = f"keys of {', '.join(sorted(lineage.origins_of(node)))}"
+    earlier = (
+        one for one in lineage.steps_before(node) if one.has_store and one.name in request.tables
+    )
+    if others := sorted(
+        x.name for x in earlier if lineage.origins_of(x) != lineage.origins_of(node)
+    ):
+        detail += (
+            f"; a rebuild or reset leaves out what the key gave it through {', '.join(others)}"
+        )
+    if node.name not in request.tables:
+        reason = f"they are {node.state_key_serde.name}" if request.is_everywhere else "not chosen"
+        return ForgetStep("keep", kind, node.name, f"{detail}; {reason}")
+    if not lineage.is_traceable(node, request.tables, rewritten):
+        detail += "; only records with a later timestamp count as new"
+    return ForgetStep("erase", kind, node.name, detail)
+
+
+def is_affected(node: StoreNode, erased: Mapping[str, bytes]) -> bool:
+    """Whether the store loses the key, or follows a table that does."""
+    earlier = (
+        lineage.stores_before(node, keeping_keys=False) if lineage.follows_tables(node) else ()
+    )
+    return any(one.name in erased for one in (node, *earlier))
+
+
+def _sources_of(node: StoreNode) -> str:
+    return " or ".join(
+        sorted({one.name for one in lineage.stores_before(node, keeping_keys=False)})
+    )

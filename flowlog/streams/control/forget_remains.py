@@ -1,0 +1,131 @@
+"""Lists where the bytes of an erased key remain, and until when."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import closing
+from typing import Final
+
+from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
+from flowlog.streams.durations import to_text
+from flowlog.streams.operators.sealed_events import ERA
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.erasures import Erasure
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.names import erasure_topic, failure_topic, replay_topic
+from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.topology import Topology
+
+from .forget_plan import ForgetStep, is_affected
+
+_UNLIMITED_MS: Final = 2**62
+_BY_HAND: Final = "until you delete them there"
+
+
+def list_remains(
+    admin: Admin,
+    topology: Topology,
+    request: Erasure,
+    inputs: Collection[str],
+    unused_topics: Collection[str],
+) -> Iterator[ForgetStep]:
+    """It reads the topics' settings, and does not search their records for the key."""
+    for place in *_topics(admin, topology, request, inputs), *_other_places(topology, request):
+        yield ForgetStep("remains", *place)
+    for topic in unused_topics:
+        yield ForgetStep("remains", "removed step", topic, "until you delete the topic")
+
+
+def kept_until(settings: Mapping[str, str], *, has_delete: bool) -> str:
+    """How long a topic keeps a record. `has_delete`: a later record of the key replaces it."""
+    if not settings:
+        return "as long as the topic's settings say, which cannot be read"
+    policy, limits = settings.get("cleanup.policy", "delete"), []
+    if "delete" in policy and (kept_ms := int(settings.get("retention.ms", -1))) >= 0:
+        limits.append(f"until {to_text(kept_ms)} after the last record in their segment")
+    if "compact" in policy and not has_delete:
+        limits.append("until you write a delete for the key, and the topic is compacted")
+    elif "compact" in policy:
+        lag_ms = int(settings.get("max.compaction.lag.ms", _UNLIMITED_MS))
+        due = (
+            f"due within {to_text(lag_ms)}"
+            if lag_ms < _UNLIMITED_MS
+            else "no max.compaction.lag.ms is set"
+        )
+        limits.append(f"until compaction ({due})")
+    return ", or ".join(limits) or "without a time limit"
+
+
+def _topics(
+    admin: Admin, topology: Topology, request: Erasure, inputs: Collection[str]
+) -> Iterator[tuple[str, str, str]]:
+    affected = [node for _, node in topology.stores() if is_affected(node, request.tables)]
+    changelogs = [
+        topology.changelog_of(one) for node in affected for one in (node, *node.side_stores)
+    ]
+    outputs = [topic for node in affected for topic in output_topics(node)]
+    deleted = {*changelogs, *outputs, *request.secrets.values()}
+    letters = *topology.dead_letter_topics, replay_topic(topology.app), failure_topic(topology.app)
+    sinks = [one for one in topology.connectors if isinstance(one, DeclaredSink)]
+    kinds = dict.fromkeys(inputs, "input")
+    kinds |= {one.name: "topic" for one in topology.external_topics if one.name not in kinds}
+    kinds |= {one.topic.name: "global table" for one in topology.global_tables}
+    kinds |= {one.topic.name: "sink topic" for one in sinks if one.owns_topic}
+    kinds |= dict.fromkeys(request.secrets.values(), "secrets")
+    kinds |= dict.fromkeys(changelogs, "changelog") | dict.fromkeys(sorted(letters), "dead letters")
+    events, existing = {node.events_topic for node in affected}, admin.partition_counts()
+    for topic, kind in kinds.items():
+        if topic in events:
+            plain = "; those from before erasable=True are not encrypted" * _has_plain_events(
+                admin, topic
+            )
+            yield (
+                "events",
+                topic,
+                f"for ever: the key, times, command ids and encrypted values{plain}",
+            )
+        elif topic in existing:
+            until = kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
+            yield (
+                kind,
+                topic,
+                until + ", unless the sink trims them sooner" * (kind == "sink topic"),
+            )
+    for node in affected:
+        if node.window or node.window_of_rows:
+            yield from (
+                ("expired windows", topic, f"and its sinks, {_BY_HAND}")
+                for topic in output_topics(node)
+            )
+    for sink in sinks:
+        detail = "only if the target keeps deleted rows, as files do"
+        yield (
+            "sink target",
+            sink.name,
+            detail if sink.is_table and sink.topic.name in deleted else _BY_HAND,
+        )
+
+
+def _other_places(topology: Topology, request: Erasure) -> Iterator[tuple[str, str, str]]:
+    for topic in (one for one in topology.internal_topics if one.kind == "repartition"):
+        yield "repartition", topic.name, "until the workers have trimmed their whole segment"
+    for source in (one for one in topology.connectors if one.kind == "source"):
+        yield "source", source.name, f"{_BY_HAND}; what the source reads again counts as new"
+    for version in request.others:
+        yield "kept version", version, "until it is deleted; a rollback erases the key there first"
+    yield "files", "state folders", "until RocksDB compacts them, or you delete the folders"
+    yield (
+        "files",
+        "backups and logs",
+        "until you delete them; after a restore, forget the key again",
+    )
+    yield "erasure log", erasure_topic(topology.app), "for ever: the key, without any value"
+
+
+def _has_plain_events(admin: Admin, topic: str) -> bool:
+    for part, offsets in stable_ranges(admin, admin.partitions([topic])).items():
+        with closing(BoundedReader(admin, {part: offsets}, on_deleted=skip_deleted)) as reader:
+            first = next(iter(reader), None)
+        if first is not None and ERA not in dict(first.headers() or ()):
+            return True
+    return False

@@ -1,0 +1,89 @@
+"""Keeps the old records of erased keys out of one task's stores.
+
+In a repartition topic, a record's offset does not tell its era. So the writer adds the header `ERA_HEADER`
+where the era may matter, and the reader takes it off. A record without the header has era 0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from flowlog.streams.ports import OutRow
+from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.topology import SubTopology, Topology
+
+ERA_HEADER: Final = "flowlog.era"
+
+
+class EraMessage:
+    """A message of a repartition topic, without the header that has its era."""
+
+    __slots__ = ("_message", "era")
+
+    def __init__(self, message: Any, era: int) -> None:
+        self._message, self.era = message, era
+
+    def headers(self) -> Any:
+        return self._message.headers()[:-1] or None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._message, name)
+
+
+def take_eras(messages: Sequence[Any]) -> Sequence[Any]:
+    """The messages of a repartition topic as the steps get them."""
+    tagged = {
+        at: EraMessage(one, int(headers[-1][1]))
+        for at, one in enumerate(messages)
+        if (headers := one.headers()) and headers[-1][0] == ERA_HEADER
+    }
+    # Native code takes a list to have only native messages.
+    return tuple(tagged.get(at, one) for at, one in enumerate(messages)) if tagged else messages
+
+
+class OldRecords:
+    """It looks at no record unless the app has had an erasure."""
+
+    def __init__(self, erased: ErasedKeys, topology: Topology, sub_topology: SubTopology) -> None:
+        self.deleting: set[bytes] = set()
+        """The keys whose rows the next commit deletes. Their deletes must not make new state."""
+        self._erased, self._topology = erased, topology
+        self._commands = {one.commands for one in topology.aggregate_topics()}
+        self._writers = {one.topic.name: one.node for one in sub_topology.writes}
+
+    def without_old(self, node: Node, rows: list[Any]) -> list[Any]:
+        """Those of a step's rows that it may take."""
+        if not (keys := self._erased.by_store.get(node.name)) or not node.has_store:
+            return rows
+        if size := node.window_bytes:
+            return [row for row in rows if not self._is_old(node, (row[0] or b"")[:-size], row)]
+        return [row for row in rows if row[0] not in keys or not self._is_old(node, row[0], row)]
+
+    def _is_old(self, node: Node, key: bytes, row: Any) -> bool:
+        erased, time_ms, message = self._erased.by_store[node.name].get(key), row[2], row[3]
+        if node.replays and message.topic() not in self._commands:
+            return False  # Its events and outcomes name their era.
+        return erased is not None and (
+            key in self.deleting or self._erased.is_old(erased, message, time_ms)
+        )
+
+    def is_old_failure(self, step: Node | None, key: bytes | None, message: Any) -> bool:
+        """Whether a record that has failed belongs to an erased key, and must leave no dead letter."""
+        erased = self._erased
+        return bool(erased.requests) and erased.era_of(message) < erased.erasure_of_letter(
+            step, key, message
+        )
+
+    def add_eras(self, topic: str, rows: list[OutRow]) -> None:
+        """Called with the rows that are about to be sent to a topic."""
+        if not self._erased.cuts or (writer := self._writers.get(topic)) is None:
+            return
+        # Behind one more change of keys, any record may turn out to belong to an erased key.
+        later = self._topology.sub_topology_of(topic).writes
+        takes_all = writer.window_bytes or any(not one.node.carries_rows for one in later)
+        keys, era_of = self._erased.by_key, self._erased.era_of
+        for at, row in enumerate(rows):
+            if (takes_all or row[0] in keys) and (era := era_of(row[4])):
+                rows[at] = *row[:3], [*(row[3] or ()), (ERA_HEADER, b"%d" % era)], row[4]

@@ -1,0 +1,142 @@
+"""What the erasure log means for one version of an app: which records are old, and for which stores."""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from flowlog.streams.operators import command_records
+from flowlog.streams.operators.timers import source_message
+from flowlog.streams.topology import key_lineage as lineage
+from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.topology import Topology
+
+from .erasures import Erasure, ErasureCut
+
+log: Final = logging.getLogger("flowlog.streams.erasure")
+
+_OTHER_KEYS: Final = (
+    "%s is newer than an erasure that named its tables, and has other keys than those (%s), so it"
+    " gets the erased key's records. If they are the same keys, run flowlog app forget for it"
+)
+
+
+class ErasedKey(NamedTuple):
+    """A key's last erasure in one store. `by_time`: the store's records have no offsets to go by."""
+
+    number: int
+    by_time: bool
+
+
+class ErasedKeys:
+    """It does no I/O. A record's *era* is the number of the last erasure before it, or 0."""
+
+    def __init__(self, topology: Topology, topic_ids: Mapping[str, str]) -> None:
+        self.requests: list[Erasure] = []
+        """Those that have ended, and the one in progress."""
+        self.cuts: list[ErasureCut] = []
+        self.by_store = defaultdict[str, dict[bytes, ErasedKey]](dict)
+        self.by_key = defaultdict[bytes, list[Erasure]](list)
+        self._topology, self._topic_ids = topology, topic_ids
+        self._inputs = set(topology.source_topics()) - {x.name for x in topology.internal_topics}
+        self._commands = {one.events: one.commands for one in topology.aggregate_topics()}
+        self._warned: set[str] = set()
+
+    @property
+    def in_progress(self) -> Erasure | None:
+        return self.requests[-1] if len(self.requests) > len(self.cuts) else None
+
+    @property
+    def current_era(self) -> int:
+        return self.cuts[-1].number if self.cuts else 0
+
+    def add(self, request: Erasure) -> None:
+        """Begin the next erasure."""
+        self.requests.append(request)
+        keys = self.keys_of(request)
+        for node in (one for one in self._stores if one.name in keys):
+            by_time = not lineage.is_traceable(node, keys, self._rewritten)
+            self.by_store[node.name][keys[node.name]] = ErasedKey(request.number, by_time)
+        for key in {request.key, *request.tables.values()}:
+            self.by_key[key].append(request)
+
+    def keys_of(self, request: Erasure) -> dict[str, bytes]:
+        """By store, the key to erase. This version may have stores that the request does not know."""
+        keys = {}
+        for node, origins in self._stores.items():
+            if node.name in request.tables:
+                keys[node.name] = request.tables[node.name]
+            elif node.name in request.spared or node.replays:
+                continue
+            elif shared := origins & request.origins.keys():
+                keys[node.name] = request.origins[min(shared)]
+            elif origins <= request.spared:
+                continue
+            elif request.is_everywhere:
+                keys[node.name] = request.key
+            elif node.name not in self._warned:
+                self._warned.add(node.name)
+                log.warning(_OTHER_KEYS, node.name, ", ".join(sorted(origins)))
+        return keys
+
+    def era_of(self, message: Any) -> int:
+        """For a row's message. What a table or a timer emits is as new as its state."""
+        if source_message(message) is None:
+            return self.current_era
+        topic = message.topic()
+        # A dead letter's record may be from a repartition topic of another version.
+        if topic.endswith("-repartition") and topic not in self._inputs:
+            return getattr(message, "era", 0)
+        if not self.cuts or not self._is_before(message, self.cuts[-1]):
+            return self.current_era
+        count = bisect_left(self.cuts, True, key=lambda cut: self._is_before(message, cut))
+        return self.cuts[count - 1].number if count else 0
+
+    def is_old(self, erased: ErasedKey, message: Any, time_ms: int) -> bool:
+        """Whether a record of an erased key must stay out of the store."""
+        if self.era_of(message) < erased.number:
+            return True
+        at = bisect_left(self.cuts, erased.number, key=lambda cut: cut.number)
+        return erased.by_time and at < len(self.cuts) and time_ms <= self.cuts[at].at_ms
+
+    def erasure_of_letter(self, step: Node | None, key: bytes | None, message: Any) -> int:
+        """The number of the last erasure that covers a failed record, or 0. `key`: as the step got it."""
+        if step is not None and key is not None:
+            key = key[: -step.window_bytes or None]
+        known = [(key, lineage.origins_of(step) if step else set())]
+        if message is not None:
+            known.append((message.key(), {message.topic()}))
+        numbers = [0]
+        for one, origins in known:
+            for request in self.by_key.get(one or b"", ()):
+                is_meant = any(request.origins.get(origin) == one for origin in origins)
+                is_meant |= request.is_everywhere and request.spared.isdisjoint(origins)
+                if is_meant and not (step and step.has_store and step.name in request.spared):
+                    numbers.append(request.number)
+        return max(numbers)
+
+    def _is_before(self, message: Any, cut: ErasureCut) -> bool:
+        topic, partition, offset = message.topic(), message.partition(), message.offset()
+        if topic in self._commands:  # An event is as old as its command.
+            headers, topic = dict(message.headers() or ()), self._commands[topic]
+            offset = int(headers.get(command_records.COMMAND_OFFSET) or -1)
+            if offset < 0 and (place := headers.get(command_records.SENT_TO)):
+                partition, offset = map(int, place.split()[:2])
+        topic_id, ends = cut.ends.get(topic, ("", ()))
+        if not ends or (topic_id and self._topic_ids.get(topic, "") not in ("", topic_id)):
+            return bool(message.timestamp()[1] <= cut.at_ms)  # The topic is new, or a copy.
+        return bool(partition < len(ends) and offset < ends[partition])
+
+    @cached_property
+    def _stores(self) -> dict[StoreNode, set[str]]:
+        """The stores that take records, with the origins of their keys."""
+        stores = lineage.keyed_stores(self._topology)
+        return {one: lineage.origins_of(one) for one in stores if not lineage.follows_tables(one)}
+
+    @cached_property
+    def _rewritten(self) -> set[str]:
+        return lineage.rewritten_topics(self._topology)

@@ -1,0 +1,117 @@
+"""Where the keys of a step come from, and which stores have the same keys."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+
+from .compile import all_steps
+from .nodes import (
+    FoldNode,
+    ForeignKeyJoinNode,
+    KeyNode,
+    Node,
+    SourceNode,
+    StoreNode,
+    StreamJoinNode,
+    TableSourceNode,
+)
+from .nodes.sources import source_topics
+from .sends import sent_topics
+from .topology import Topology
+
+
+def keyed_stores(topology: Topology) -> list[StoreNode]:
+    """The steps that keep state by key, each after the steps that feed it."""
+    steps = all_steps(topology)
+    return [node for node in steps if isinstance(node, StoreNode) and not node.is_clock]
+
+
+def follows_tables(node: Node) -> bool:
+    """Whether its rows are computed from the current rows of other tables, and go when those go."""
+    if isinstance(node, FoldNode):
+        return node.folds_rows
+    return isinstance(node, ForeignKeyJoinNode) or (
+        isinstance(node, StoreNode) and node.follows_rows
+    )
+
+
+def origins_of(node: Node) -> set[str]:
+    """What the keys that a step gets stand for: a topic's name, or a text like "orders by customer".
+
+    The erasure log stores these texts, to recognize the same keys in tables that are added later.
+    """
+    if isinstance(node, SourceNode | TableSourceNode):
+        return {node.topic.name}
+    origins = set()
+    for parent in node.parents:
+        if _sets_keys(parent):
+            origins |= {f"{topic} by {_key_name(parent)}" for topic in source_topics(parent)}
+        else:
+            origins |= origins_of(parent)
+    return origins
+
+
+def stores_before(node: Node, *, keeping_keys: bool) -> Iterator[StoreNode]:
+    """The nearest earlier stores that take records, and do not only follow tables."""
+    for parent in node.parents:
+        if keeping_keys and _sets_keys(parent):
+            continue
+        if isinstance(parent, StoreNode) and not follows_tables(parent):
+            yield parent
+        else:
+            yield from stores_before(parent, keeping_keys=keeping_keys)
+
+
+def steps_before(node: Node) -> set[Node]:
+    """All steps whose records or rows go into a step's results."""
+    nearest = {*node.parents, *node.tables_read}
+    return nearest.union(*map(steps_before, nearest))
+
+
+def rewritten_topics(topology: Topology) -> set[str]:
+    """The inputs that the app writes itself. There an old record may get a new offset."""
+    functions = (function for node in all_steps(topology) for function in node.senders)
+    sent = {topic for function in functions for topic in sent_topics(function) if topic}
+    return topology.own_inputs() | sent
+
+
+def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) -> bool:
+    """Whether each record that reaches the step can be traced to an offset of an input.
+
+    `erased`: the stores that lose the key. All that they emit for the key afterwards is new.
+    """
+    if isinstance(node, SourceNode | TableSourceNode):
+        return node.topic.name not in rewritten
+    for parent in node.parents:
+        same_key = () if _sets_keys(parent) else erased
+        if parent.has_store and parent.name in same_key:
+            continue
+        gives_versions = parent.mirrors_topic and node.keeps_versions
+        if _emits_without_record(parent) and not gives_versions:
+            return False
+        if not is_traceable(parent, same_key, rewritten):
+            return False
+    return True
+
+
+def _emits_without_record(node: Node) -> bool:
+    if isinstance(node, StreamJoinNode):
+        return node.grace_ms > 0 if node.keeps_versions else node.how != "inner"
+    emits_rows = node.has_store and not node.emits_results and not follows_tables(node)
+    return emits_rows or node.takes_frames or node.has_wall_timers or node.schedule is not None
+
+
+def _sets_keys(node: Node) -> bool:
+    if isinstance(node, KeyNode):
+        return node.key_of is not None
+    return node.changes_key and not isinstance(node, SourceNode)
+
+
+def _key_name(node: Node) -> str:
+    """The fields that a `by=` function reads; else the name of the step."""
+    code = getattr(node.key_of, "__code__", None) if isinstance(node, KeyNode) else None
+    if code is None or code.co_freevars:
+        return node.name
+    fields = [one for one in code.co_consts if isinstance(one, str) and one.isidentifier()]
+    is_indexed = any(isinstance(one, int) for one in code.co_consts)
+    return ("" if is_indexed else ".".join([*code.co_names, *fields])) or node.name
