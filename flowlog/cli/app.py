@@ -43,8 +43,9 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
+from .app_diff import diff_command
 from .app_forget import forget_command
-from .app_rebuild import PLAN_COLUMNS, rebuild_command
+from .app_rebuild import PLAN_COLUMNS, promote_command, rebuild_command, rollback_command
 from .app_repartition import repartition_command
 from .apps import is_code, load_app
 from .commands import Group, confirm
@@ -87,6 +88,9 @@ def command() -> None:
 
 command.add_command(forget_command)
 command.add_command(rebuild_command)
+command.add_command(diff_command)
+command.add_command(promote_command)
+command.add_command(rollback_command)
 command.add_command(repartition_command)
 
 

@@ -1,11 +1,13 @@
-"""`flowlog app rebuild`: a new version of an app is built beside the old one, and takes over."""
+"""`flowlog app rebuild`, `promote` and `rollback`: a version catches up beside the live one, and takes over."""
 
 from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,14 +17,19 @@ import click
 from flowlog.base.background import in_background
 from flowlog.base.own_process import stop_event
 from flowlog.base.text_files import data_path
+from flowlog.base.text_values import format_time, plural
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import ConfigError
 from flowlog.streams.control.inventory import kind_of
-from flowlog.streams.control.offset_checks import missing_input
 from flowlog.streams.control.rebuild import Pause, Rebuild
-from flowlog.streams.control.rebuild_plan import RebuildPlan
+from flowlog.streams.control.rebuild_plan import RebuildOptions, RebuildPlan
+from flowlog.streams.durations import to_ms, to_text
 from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.stored.versions import PreviousVersion
+from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.server import parse_http
 
@@ -35,44 +42,109 @@ from .output import Column, emit
 PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
 
+_SWITCH_OPTIONS = (
+    click.argument("app"),
+    click.option(
+        "--state-dir",
+        metavar="DIR",
+        help="State directory of the workers on this machine (default flowlog-state).",
+    ),
+    click.option(
+        "--http",
+        default="127.0.0.1:0",
+        metavar="HOST:PORT",
+        help="Where this worker answers queries (default: a free port).",
+    ),
+    click.option("-y", "--yes", is_flag=True, help="Do not ask."),
+    click.option("--dry-run", is_flag=True, help="Only show the plan."),
+    click.option(
+        "--accept-failures",
+        "accepts_failures",
+        is_flag=True,
+        help="Switch even if records fail that did not fail in the live version.",
+    ),
+    click.option(
+        "--accept-missing-input",
+        "accepts_missing_input",
+        is_flag=True,
+        help="Compute the tables even if their input has expired or is compacted.",
+    ),
+    click.option(
+        "--accept-pending",
+        "accepts_pending",
+        is_flag=True,
+        help="Switch even if the versions have different timers or open sessions.",
+    ),
+)
+_keep_option = click.option(
+    "--keep",
+    default="24h",
+    metavar="DURATION",
+    help="How long the replaced version is kept for a rollback (default 24h).",
+)
+
+
+def _switch_options(command: Callable[..., None]) -> Callable[..., None]:
+    for option in reversed(_SWITCH_OPTIONS):
+        command = option(command)
+    return command
+
+
 @click.command("rebuild", cls=Command)
-@click.argument("app")
 @click.option(
-    "--state-dir",
-    metavar="DIR",
-    help="State directory of the workers on this machine (default flowlog-state).",
+    "--table",
+    "tables",
+    multiple=True,
+    metavar="NAME",
+    help="Recompute only this table and what depends on it. May be repeated.",
 )
-@click.option(
-    "--http",
-    default="127.0.0.1:0",
-    metavar="HOST:PORT",
-    help="Where this worker answers queries (default: a free port).",
-)
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@click.option("--hold", "holds", is_flag=True, help="Build the new version, but do not switch.")
 @click.option("--abort", is_flag=True, help="Abort a rebuild in progress and delete its state.")
-@click.option(
-    "--accept-failures",
-    is_flag=True,
-    help="Switch even if old records fail that did not fail in the old version.",
-)
-def rebuild_command(
+@_keep_option
+@_switch_options
+def rebuild_command(keep: str, **given: Any) -> None:
+    """Compute the tables of APP's new version beside the old one, then switch over.
+
+    APP is the new code (module:attr or file.py[:attr]) with a higher version, as in
+    fl.App("shop", version=2). The old version runs until the new one has caught up. Then the new
+    one takes over output and queries, the old workers stop, and the tables' outputs are corrected.
+    If old records newly fail in the new version, there is no switch.
+    """
+    _run(keep_ms=to_ms(keep), **given)
+
+
+@click.command("promote", cls=Command)
+@_keep_option
+@_switch_options
+def promote_command(keep: str, **given: Any) -> None:
+    """Switch to a version that is held, or whose rebuild was killed.
+
+    APP is the code that it was built from. It first catches up with the live version.
+    """
+    _run(kind="promote", keep_ms=to_ms(keep), **given)
+
+
+@click.command("rollback", cls=Command)
+@_switch_options
+def rollback_command(**given: Any) -> None:
+    """Go back to the version that the last rebuild replaced.
+
+    APP is the code of that version. It goes on from where it stopped, catches up with the live
+    version, and takes over. The tables' outputs are corrected, and the newer version is deleted.
+    """
+    _run(kind="rollback", **given)
+
+
+def _run(
+    *,
     app: str,
     state_dir: str | None,
     http: str,
     yes: bool,
     dry_run: bool,
-    abort: bool,
-    accept_failures: bool,
+    abort: bool = False,
+    **asked: Any,
 ) -> None:
-    """Compute the tables of APP's new version beside the old one, then switch over.
-
-    APP is the new code (module:attr or file.py[:attr]) with a higher version, as in
-    fl.App("shop", version=2). The old version runs until the new one has caught up. Then the new
-    one takes over output and queries, the old workers stop, and their state is deleted. If old
-    records newly fail in the new version, there is no switch.
-    """
-
     parse_http(http)
     if ":" not in app and not app.endswith(".py"):
         raise ConfigError(
@@ -82,29 +154,40 @@ def rebuild_command(
     chosen = options.current()
     folder = data_path(chosen.state_dir(state_dir))
     admin, topology = admin_of(chosen.cluster()), loaded.topology()
-    rebuild = Rebuild(admin, topology, folder, chosen.note, accepts_failures=accept_failures)
+    rebuild = Rebuild(admin, topology, folder, chosen.note, **asked)
     if abort:
         _abort(chosen, rebuild, dry_run=dry_run)
         return
     if rebuild.has_switched():
         _finish(chosen, rebuild, yes=yes, dry_run=dry_run)
         return
-    plan = rebuild.plan()
-    emit(chosen, PLAN_COLUMNS, _plan_rows(plan))
-    chosen.note(
-        f"after the switch, the rebuild deletes {records_in(chosen.cluster(), plan.topics)} in the"
-        f" own topics of version {plan.live}"
-    )
-    for note in *plan.notes, *missing_input(admin, plan.sources + plan.new_sources, topology):
+    plan, wanted = rebuild.plan(), rebuild.options
+    emit(chosen, PLAN_COLUMNS, _plan_rows(plan, topology, wanted))
+    for topic, count in plan.reads.items():
+        chosen.note(f"version {plan.version} reads up to {plural(count, 'record')} of {topic}")
+    if not wanted.holds:
+        delay = (
+            f"{to_text(wanted.keep_ms)} " if wanted.keep_ms and wanted.kind != "rollback" else ""
+        )
+        chosen.note(
+            f"{delay}after the switch, flowlog deletes {records_in(chosen.cluster(), plan.topics)}"
+            f" in the own topics of version {plan.live}"
+        )
+    for note in plan.notes:
         chosen.note(note)
     if dry_run:
         return
     if not yes:
-        confirm(plan.app, f"the rebuild replaces version {plan.live} of {plan.app}")
-        rebuild.plan()  # Its checks may fail by now.
+        effect = "builds a version beside" if wanted.holds else "replaces"
+        confirm(plan.app, f"this {effect} version {plan.live} of {plan.app}")
+        # Its checks may fail by now, and other letters may be open.
+        plan = replace(plan, deferred=rebuild.plan().deferred)
     with stop_event() as stop:
         worker = partial(_worker, loaded, folder / f"worker-rebuild-{os.getpid()}", http, stop)
         with rebuild.apply(plan, worker) as pause, suppress(KeyboardInterrupt):
+            if wanted.holds:
+                chosen.note(f"to see what changes: {chosen.completed(f'flowlog app diff {app}')}")
+                return
             command = chosen.completed(f"flowlog worker {app}")
             chosen.note(f"this worker keeps running until another one starts: {command}")
             while not rebuild.has_other_workers():
@@ -136,14 +219,21 @@ def _worker(app: Any, state_dir: Path, http: str, interrupt: threading.Event) ->
             delete_stores(state_dir)
 
 
-def _plan_rows(plan: RebuildPlan) -> list[dict[str, Any]]:
-
-    live = application_id(plan.app, plan.live)
-    rows = [("build", "version", f"{plan.version} of {plan.app}")]
-    rows += [("read from start", "source", topic) for topic in (*plan.sources, *plan.new_sources)]
-    rows += [("then replace", "version", f"{plan.live} of {plan.app}")]
-    rows += [("then delete", "state", str(path)) for path in plan.state]
-    rows += [("then delete", kind_of(live, topic) or "topic", topic) for topic in plan.topics]
+def _plan_rows(
+    plan: RebuildPlan, topology: Topology, wanted: RebuildOptions
+) -> list[dict[str, Any]]:
+    live, is_new = application_id(plan.app, plan.live), wanted.kind == "rebuild"
+    rows = [("build" if is_new else "resume", "version", f"{plan.version} of {plan.app}")]
+    rows += [("read from start" if is_new else "read on", "source", topic) for topic in plan.reads]
+    for node in all_steps(topology):
+        if isinstance(node, StoreNode):
+            action = "keep" if node.name in plan.kept else "recompute" if is_new else "update"
+            rows.append((action, "table" if node.is_table else "step", node.name))
+    rows += [("call again", "step", name) for name in plan.repeated_calls]
+    if not wanted.holds:
+        rows += [("then replace", "version", f"{plan.live} of {plan.app}")]
+        rows += [("then delete", "state", str(path)) for path in plan.state]
+        rows += [("then delete", kind_of(live, topic) or "topic", topic) for topic in plan.topics]
     return [{"action": action, "kind": kind, "name": name} for action, kind, name in rows]
 
 
@@ -153,6 +243,10 @@ def _abort(chosen: options.Options, rebuild: Rebuild, *, dry_run: bool) -> None:
         rebuild.abort()
     if not versions.next:
         chosen.note(f"nothing to abort: version {versions.live} of {rebuild.app} is live")
+    elif versions.is_rollback:
+        chosen.note(
+            f"{'would abort' if dry_run else 'aborted'} the rollback to version {versions.next}"
+        )
     elif dry_run:
         chosen.note(f"would delete the state of version {versions.next} of {rebuild.app}")
     else:
@@ -162,13 +256,21 @@ def _abort(chosen: options.Options, rebuild: Rebuild, *, dry_run: bool) -> None:
 def _finish(chosen: options.Options, rebuild: Rebuild, *, yes: bool, dry_run: bool) -> None:
     """Finish a rebuild that was interrupted after the switch."""
     versions = rebuild.versions()
-    rows = [{"action": "delete", "kind": "topic", "name": topic} for topic in versions.leftover]
-    emit(chosen, PLAN_COLUMNS, rows)
-    chosen.note(f"this deletes {records_in(chosen.cluster(), versions.leftover)}")
+    previous = versions.previous or PreviousVersion(versions.replaced, 0, versions.leftover)
+    topics = previous.topics if previous.until_ms <= time.time() * 1000 else ()
+    emit(chosen, PLAN_COLUMNS, [{"action": "delete", "kind": "topic", "name": x} for x in topics])
+    if topics:
+        chosen.note(f"this deletes {records_in(chosen.cluster(), topics)}")
     if dry_run:
         return
     warning = f"version {versions.live} of {rebuild.app} is live; this deletes the state of"
-    if not yes:
-        confirm(rebuild.app, f"{warning} version {versions.replaced}")
+    if topics and not yes:
+        confirm(rebuild.app, f"{warning} version {previous.version}")
     rebuild.clean_up()
-    chosen.note(f"version {versions.replaced} of {rebuild.app} is deleted")
+    if rebuild.versions().previous is None:
+        outcome = "is deleted"
+    elif topics:
+        outcome = "is needed until a worker has corrected the outputs; run this again then"
+    else:
+        outcome = f"is kept until {format_time(previous.until_ms)}"
+    chosen.note(f"version {previous.version} of {rebuild.app} {outcome}")

@@ -38,6 +38,8 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     outlives_reset: the record is from an event, and the step gets no replayed events.
     may_owe_commands: it gets replayed events, which send no commands, and this one may lead to some.
     era: of a source record in a repartition topic; see `ErasedKeys`.
+    counted: the stores that have the record already, through a rebuild.
+    has_results: another version has written the record's results, so only stores lack it.
     """
 
     app: str
@@ -54,6 +56,8 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     outlives_reset: bool = False
     may_owe_commands: bool = False
     era: int = 0
+    counted: tuple[str, ...] = ()
+    has_results: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +113,15 @@ class Letter:
         with suppress(msgspec.DecodeError):
             return msgspec.json.decode(self.field("input"), type=StepInput)
         return None
+
+    def with_fields(self, **fields: str | StepInput) -> Letter:
+        """A copy with these headers; see `field`."""
+        new = {
+            PREFIX + name: one.encode() if isinstance(one, str) else msgspec.json.encode(one)
+            for name, one in fields.items()
+        }
+        headers = (*(one for one in self.record.headers if one[0] not in new), *new.items())
+        return replace(self, record=replace(self.record, headers=headers))
 
     @property
     def app(self) -> str:
@@ -189,6 +202,8 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     letter: the `Letter.identity`.
     record: of a request to replay: a copy of the letter, which retention may delete meanwhile.
     request: of an outcome: the offset of its request.
+    carried: the letter's input in the next version. Such an entry changes no state: it is a refusal
+        of no request, which earlier releases ignore.
     """
 
     state: State
@@ -196,6 +211,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     record: ReceivedRecord | None = None
     request: int = -1
     note: str = ""
+    carried: StepInput | None = None
 
 
 class ReplayLog:
@@ -205,10 +221,13 @@ class ReplayLog:
         self.waiting: dict[str, tuple[int, Letter]] = {}
         """By identity, oldest request first: its offset, and the letter."""
         self._states: dict[str, tuple[State, str]] = {}
+        self._carried: dict[tuple[str, str], StepInput] = {}
 
     def take(self, offset: int, entry: Entry) -> None:
         """Apply the next entry. A request counts only if the letter is open or was refused."""
         name = entry.letter
+        if entry.carried is not None:
+            self._carried[name, entry.carried.app] = entry.carried
         before, _ = self._states.get(name, ("open", ""))
         if entry.state == "waiting":
             if before not in ("open", "refused") or entry.record is None:
@@ -222,6 +241,11 @@ class ReplayLog:
         if entry.state != "waiting":
             self.waiting.pop(name, None)
         self._states[name] = entry.state, entry.note
+
+    def as_seen_by(self, app: str, letter: Letter) -> Letter:
+        """The letter with the input that a switch has given it for this application id, if any."""
+        carried = self._carried.get((letter.identity, app))
+        return letter if carried is None else letter.with_fields(input=carried)
 
     def applied_to(self, letter: Letter) -> Letter:
         """The letter with its state."""

@@ -18,6 +18,8 @@ UNNUMBERED: Final = 2
 """The format of data that has no number."""
 REPARTITIONED: Final = "2+repartitioned"
 """Marks a repartitioned app, so that the releases that would misplace its keys refuse it."""
+PARTLY_BUILT: Final = "2+partly-built"
+"""Marks a version with kept stores or deferred records, which earlier releases would process again."""
 
 
 class NewerFormatError(StateError):
@@ -33,7 +35,7 @@ class NewerFormatError(StateError):
 
 def check_format(found: int | str, what: str, newest: int = FORMAT) -> None:
     """Raises NewerFormatError unless this release reads that format."""
-    if found == REPARTITIONED:
+    if found in (REPARTITIONED, PARTLY_BUILT):
         return
     if not str(found).isdecimal() or int(found) > newest:
         raise NewerFormatError(what, found, newest)

@@ -112,3 +112,17 @@ def unfinished_walk(table: str) -> StateError:
         hint="let the previous code finish it before you add or remove a migration; you may"
         " correct that code's functions",
     )
+
+
+def switch_blocked(reason: str, hint: str) -> StateError:
+    """The next version cannot take over yet. What has been built of it is kept."""
+    return StateError(reason, code="SWITCH_BLOCKED", hint=hint)
+
+
+def kept_table_queried(table: str) -> StateError:
+    """A step of a version that is being built asks for a table that is only copied."""
+    return StateError(
+        f"a step queries table {table}, which this version does not have before the switch",
+        code="CANNOT_REBUILD",
+        hint=f"recompute that table too: add --table {table}",
+    )

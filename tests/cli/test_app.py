@@ -405,17 +405,15 @@ def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
         wait_until(holds(module.spent, "ada", 300), what="folded anew")
 
 
-@pytest.mark.parametrize("emit", ["close", "update"])
-def test_the_plan_of_a_rebuild_warns_of_sessions_that_are_open_at_the_switch(
-    shop: Shop, run: Run, emit: str
-) -> None:
+def test_the_plan_of_a_rebuild_says_what_is_kept_and_for_how_long(shop: Shop, run: Run) -> None:
     with shop.worker():
-        shop.change('name="sizes"', f'name="sizes", window=fl.session("1m"), emit="{emit}"')
-        file = Path(shop.file)
-        file.write_text(file.read_text().replace("partitions=2", "partitions=2, version=2"))
-        code, _out, err = run("-b", shop.bootstrap, "app", "rebuild", shop.file, "--dry-run")
-    assert (code, "sizes has sessions" in err) == (0, emit == "close"), err
-    assert "the rebuild deletes up to " in err
+        shop.change("partitions=2", "partitions=2, version=2")
+        command = "app", "rebuild", shop.file, "--dry-run", "--keep", "2h", "--table"
+        code, out, err = run("-b", shop.bootstrap, *command, "spent", "-o", "json")
+        assert "no table 'spend'" in run("-b", shop.bootstrap, *command, "spend")[2]
+    assert (code, "2h after the switch, flowlog deletes up to " in err) == (0, True), err
+    tables = {row["name"]: row["action"] for row in json.loads(out) if row["kind"] == "table"}
+    assert tables == {"spent": "recompute", "sizes": "keep", f"{shop.name}-prices": "recompute"}
 
 
 @pytest.mark.thorough

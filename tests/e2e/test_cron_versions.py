@@ -51,7 +51,9 @@ def test_no_tick_runs_in_both_versions_and_no_topic_is_left(flowlog_broker, tmp_
     with closing(WorkerProcess(code(1), bootstrap, tmp_path, "old", {})) as old:
         old.start()
         wait_until(ticks, what="a tick", deadline_s=120)
-        with subprocess.Popen([*program, "rebuild", code(2), "-y"], cwd=tmp_path) as rebuild:
+        with subprocess.Popen(
+            [*program, "rebuild", code(2), "-y", "--keep=0s"], cwd=tmp_path
+        ) as rebuild:
             try:
                 wait_until(
                     lambda: ticks()[-1][1] == 2 and cron_topics() == {"clock.v2-tick-cron"},

@@ -256,6 +256,7 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
 
         [port] = free_ports(1)
         options = ["-y", "--state-dir", str(tmp_path / "new"), "--http", f"127.0.0.1:{port}"]
+        options += ["--keep", "0s"]
         with (tmp_path / "rebuild.log").open("w") as log:
             rebuild = subprocess.Popen([*program, "app", "rebuild", files[2], *options], stderr=log)
         running.enter_context(rebuild)

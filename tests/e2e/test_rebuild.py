@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 import threading
@@ -80,8 +81,10 @@ class Shop:
     def worker(self, version: int) -> WorkerProcess:
         return WorkerProcess(self.code(version), self.bootstrap, self.folder, f"v{version}", {})
 
-    def rebuild(self, *options: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "flowlog", "app", "rebuild", self.code(2), "--yes"]
+    def rebuild(
+        self, *options: str, verb: str = "rebuild", version: int = 2
+    ) -> subprocess.Popen[str]:
+        command = [sys.executable, "-m", "flowlog", "app", verb, self.code(version), "--yes"]
         command += ["-b", self.bootstrap, "--state-dir", str(self.folder / "rebuild"), *options]
         self._rebuild = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
@@ -175,7 +178,7 @@ def test_each_record_is_answered_once_and_the_tables_are_the_new_functions(
             shop.kill_a_rebuild(killed_in)
             assert answered(old)()
 
-        rebuild = shop.rebuild()
+        rebuild = shop.rebuild("--keep", "0s")
         wait(lambda: shop.step() == "live", what="version 2 live")
         new.start()
         said, _ = rebuild.communicate(timeout=60)
@@ -231,9 +234,54 @@ def test_new_failures_keep_the_old_version_until_they_are_accepted(shop: Shop) -
         assert shop.topics() == {*before, f"{shop.name}.versions"}
         assert answered(old)()
 
-        shop.rebuild("--accept-failures")
+        shop.rebuild("--accept-failures", "--keep", "0s")
         wait(lambda: f"{shop.name}-picky-changelog" not in shop.topics(), what="the clean-up")
         letters = read_committed(shop.bootstrap, f"{shop.name}-dlq")
         assert sorted(int(one.value()) for one in letters) == [0, 1, 2, 3, 4]
     finally:
         old.close()
+
+
+@pytest.mark.parametrize(
+    "rolls_back",
+    [pytest.param(False, marks=pytest.mark.thorough), pytest.param(True, marks=pytest.mark.slow)],
+)
+def test_one_table_is_held_compared_and_promoted(shop: Shop, rolls_back: bool) -> None:
+    def has_totals(version: int) -> bool:
+        found = read_committed(shop.bootstrap, f"{shop.name}-totals")
+        expected = {n: version * sum(range(n, shop.sent, 10)) for n in range(10)}
+        return {int(one.key()): int(one.value()) for one in found} == expected
+
+    shop.more_code = f'totals.to("{shop.name}-totals")'
+    if not rolls_back:
+        shop.stop_producing()
+    old, promoting = shop.worker(1), None
+    try:
+        old.start()
+        wait(answered(old), what="version 1 at work")
+        held = shop.rebuild("--table", "totals", "--hold")
+        said, _ = held.communicate(timeout=120)
+        assert (held.returncode, shop.step()) == (0, "building"), said
+        assert ["keep", "table", "seconds"] in map(str.split, said.splitlines())
+        diff = [sys.executable, "-m", "flowlog", "app", "diff", shop.code(2), "-b", shop.bootstrap]
+        [table] = json.loads(subprocess.check_output([*diff, "-o", "json"]))["tables"]
+        assert (table["table"], table["changed"]) == ("totals", 10)
+        assert {int(one["new"]) / int(one["old"]) for one in table["samples"]} == {2}
+
+        promoting = shop.rebuild(verb="promote")
+        wait(lambda: shop.step() == "live", what="version 2 live")
+        if rolls_back:
+            wait(lambda: 2 in dict(shop.results("direct")), what="version 2 at work")
+            shop.rebuild(verb="rollback", version=1)
+            wait(lambda: not any(".v2" in name for name in shop.topics()), what="the rollback")
+        shop.stop_producing()
+        wait(lambda: has_totals(1 if rolls_back else 2), what="the corrected output")
+        wait(lambda: len(shop.results("spread")) >= shop.sent, what="all results")
+        assert sorted(order for _, order in shop.results("spread")) == list(range(shop.sent))
+        wait(lambda: len(shop.closed()) >= len(shop.counts()), what="closed")
+        assert shop.closed() == sorted(shop.counts().items()), "each window once, and complete"
+    finally:
+        old.close()
+        if promoting is not None:
+            promoting.kill()
+            promoting.communicate()

@@ -105,6 +105,12 @@ class PostgresSource:
 
         return read_table(self, run)
 
+    def check_start(self, run: SourceRun) -> None:
+        """See `CheckedSource`."""
+        from .reading import check_table
+
+        check_table(self, run)
+
     def data_type(self) -> DataType:
         """See `DescribedSource`."""
         from .reading import read_type

@@ -37,6 +37,13 @@ def read_table(source: PostgresSource, run: SourceRun) -> Chunks:
         yield from _Reader(source, run, connection).read()
 
 
+def check_table(source: PostgresSource, run: SourceRun) -> None:
+    """Implement `CheckedSource.check_start`."""
+    with translated(source.url), connect(source.url) as connection:
+        catalog.check_server(connection)
+        _Reader(source, run, connection).check()
+
+
 def read_type(source: PostgresSource) -> DataType:
     """Implement `DescribedSource.data_type`."""
     with translated(source.url), connect(source.url) as connection:
@@ -81,6 +88,12 @@ class _Reader:
             yield from snapshot.copy_rows(connection, self._table, self._maker, progress)
         with connect(self._source.url, replication="database") as replication:
             yield from self._follow(replication, origin, progress)
+
+    def check(self) -> None:
+        with connect(self._source.url, replication="database") as replication:
+            (system_id, *_) = one_row(replication, "IDENTIFY_SYSTEM")
+        if positions := self._run.positions:
+            self._check_table(msgspec.convert(positions["origin"], Origin), system_id)
 
     def _check_table(self, origin: Origin, system_id: str) -> None:
         """The slot says nothing of a table that is dropped, or leaves the publication."""

@@ -159,6 +159,15 @@ class Source(Protocol[K, V]):
         ...
 
 
+@runtime_checkable
+class CheckedSource(Protocol):
+    """A source that can tell, before a rebuild switches, whether it can go on from its positions."""
+
+    def check_start(self, run: SourceRun) -> None:
+        """Raise what `read` would raise at its start. Change nothing: the live version is reading."""
+        ...
+
+
 # Sinks
 
 
@@ -184,7 +193,7 @@ class SinkRun:
     """What a sink is opened for.
 
     id: store offsets under this. It names the app, the sink and this incarnation of its topic.
-    partitions: those that this worker writes.
+    partitions: those that this worker writes; none if a rebuild only checks that the sink opens.
     key_type, value_type: of the rows. A windowed table has `fl.Windowed` keys.
     is_table: a row replaces the one with its key. Otherwise rows are appended.
     has_sessions: the windows are sessions, so a key's `end` is part of what identifies its row.

@@ -98,14 +98,9 @@ class AppTopics:
         self._missing = ""
         self.has_new_writers = False
         """Whether more tasks write a repartition topic now. All tasks then need new plans."""
-        self._has_grown = self._is_trim_refused = self._has_published = False
-        self.maybe_publish_types(is_live=is_live)
-
-    def maybe_publish_types(self, *, is_live: bool) -> None:
-        """Once, when the version is live. Until then, the outputs have the old version's types."""
-        if is_live and not self._has_published:
-            self._has_published = True
-            publish_types(self._admin, self.topology)
+        self._has_grown = self._is_trim_refused = False
+        if is_live:  # Until then, the outputs have the old version's types.
+            publish_types(admin, topology)
 
     def find_definition(self, definition_id: str) -> Definition | None:
         """The definition that a commit names; None if the log has lost it."""

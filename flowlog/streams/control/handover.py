@@ -118,11 +118,8 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
 
     Both versions must have closed the same windows and expired the same keys before handover.
     """
-    own = {topic.name for topic in topology.internal_topics}
     return {
-        source.topic.name: live + source.topic.name.removeprefix(topology.app)
-        if source.topic.name in own
-        else source.topic.name
+        source.topic.name: topology.topic_in(live, source.topic.name)
         for sub_topology in topology.sub_topologies
         for source in sub_topology.sources
         if any(node.depends_on_time for node in sub_topology.stores)

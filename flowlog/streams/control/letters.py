@@ -13,7 +13,7 @@ from flowlog.client.errors import topic_not_found
 from flowlog.client.offsets import (
     Partition,
 )
-from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, letters_of
+from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput, letters_of
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erased_keys import ErasedKeys
@@ -55,6 +55,16 @@ class AppLetters:
         parts = self._admin.partitions(self.topics)
         ranges = self._admin.offset_ranges(parts) if waits else stable_ranges(self._admin, parts)
         return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
+
+    def of_version(self, app: str) -> list[Letter]:
+        """All letters that a version has written or taken over, with their inputs in that version."""
+        found = [self._log.replays.as_seen_by(app, one) for one in self.read(waits=True)]
+        return [one for one in found if (one.app or self.app) == app]
+
+    def carry(self, inputs: Mapping[str, StepInput]) -> None:
+        """Give letters, by their identities, their inputs in the next version."""
+        if inputs:
+            self._log.append(*(Entry("refused", name, carried=x) for name, x in inputs.items()))
 
     def ask(
         self, letters: Sequence[Letter], state: Literal["waiting", "dropped"], note: str = ""

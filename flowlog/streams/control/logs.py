@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from flowlog.streams.dead_letters import Entry, ReplayLog
+from flowlog.streams.formats import PARTLY_BUILT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import Definition
@@ -66,3 +67,10 @@ def record_definition(
     """
     if definition.id and not (known and known[-1].id == definition.id):
         ControlLog(admin, definition_topic(app), Definition).append(definition)
+
+
+def mark_partly_built(admin: Admin, app: str) -> None:
+    """Have workers of earlier releases refuse this version; see `PARTLY_BUILT`."""
+    ControlLog(admin, definition_topic(app), Definition).append(
+        Definition(), data_format=PARTLY_BUILT
+    )

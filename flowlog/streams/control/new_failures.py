@@ -4,33 +4,34 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
 from typing import Final
 
 from flowlog.base.logs import shortened
 from flowlog.client.bounded import read_records
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.records import ReceivedRecord
-from flowlog.streams.dead_letters import PREFIX, Letter
+from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.failures import record_of
-from flowlog.streams.stored.versions import Versions
+from flowlog.streams.stored.versions import FailedStep, Versions
 from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import application_id, failure_topic, name_and_version
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import Topology
 
+from .carried_letters import LetterCarrier
 from .control_log import SETTINGS
 from .creating import create
-from .letters import READ_AGAIN, AppLetters
+from .letters import READ_AGAIN, AppLetters, refuse_unsent_commands
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
 KEPT_BYTES: Final = 1 << 30
-_HELD_AT: Final = "held-at"
-"""A field of a dead letter that comes from the failure topic: its offset there."""
+_APPENDED_AT_ONCE: Final = 5_000
 
 
 def prepare_failure_topic(admin: Admin, topology: Topology, *, is_live: bool) -> bool:
@@ -38,8 +39,8 @@ def prepare_failure_topic(admin: Admin, topology: Topology, *, is_live: bool) ->
     name = failure_topic(topology.app)
     is_needed = topology.may_skip or (bool(topology.dead_letter_topics) and not is_live)
     try:
-        if is_needed and name not in admin.partition_counts():
-            create(admin, name, 1, {**SETTINGS, "retention.bytes": str(KEPT_BYTES)})
+        if is_needed:
+            _create(admin, name)
     except ClientError as error:
         if is_transient(error) or not is_live:
             raise
@@ -49,34 +50,52 @@ def prepare_failure_topic(admin: Admin, topology: Topology, *, is_live: bool) ->
 
 
 def earlier_failures(
-    app: str, noted: Iterable[Letter], letters: Iterable[Letter]
+    noted: Iterable[Letter], letters: Iterable[Letter]
 ) -> Counter[tuple[str, str]]:
-    """By step and record, the failures of a version that no replay has made good."""
-    found = Counter((one.step, record_of(one)) for one in noted)
+    """By step and record, the failures of a version that were skipped, or whose letters were dropped."""
+    dropped, others = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     for one in letters:
-        if (one.app or name_and_version(app)[0]) == app and one.note != READ_AGAIN:
-            is_noted = bool(one.field(_HELD_AT))
-            found[one.step, record_of(one)] += (not is_noted) - (one.state == "replayed")
-    return found
+        if one.note != READ_AGAIN:
+            (dropped if one.state == "dropped" else others)[one.step, record_of(one)] += 1
+    skipped = Counter((one.step, record_of(one)) for one in noted if not one.field("switch"))
+    return (skipped - others) | dropped
 
 
-def new_failures(
-    topology: Topology, failures: Iterable[Letter], earlier: Counter[tuple[str, str]]
-) -> Iterator[Letter]:
-    """Those that no earlier failure of the same record accounts for. It uses up `earlier`.
+def match_failures(
+    topology: Topology,
+    failures: Iterable[Letter],
+    letters: Iterable[Letter],
+    earlier: Counter[tuple[str, str]],
+) -> Iterator[tuple[Letter, Letter | None]]:
+    """Each failure with the open letter of its record, or with None if it is new.
 
-    That failure may be at another step, unless the record then reached a branch that it now misses.
+    It leaves out those that `earlier` accounts for, which it uses up. The first failure may be at
+    another step, unless the record then reached a branch that it now misses.
     """
     alike: defaultdict[str, set[str]] = defaultdict(set)
     for node in all_steps(topology):
         alike[node.name] |= {*_steps_before(node), *_only_steps_after(node)}
-    removed = {step for step, _ in earlier} - alike.keys()
+    unmatched: defaultdict[tuple[str, str], list[Letter]] = defaultdict(list)
+    for one in letters:
+        unmatched[one.step, record_of(one)].append(one)
+    removed = {step for step, _ in (*earlier, *unmatched)} - alike.keys()
     for failure in failures:
-        record, steps = record_of(failure), (failure.step, *sorted(alike[failure.step] | removed))
-        if (step := next((one for one in steps if earlier[one, record] > 0), None)) is None:
-            yield failure
+        record = record_of(failure)
+        for step in failure.step, *sorted(alike[failure.step] | removed):
+            if found := unmatched.get((step, record)):
+                same = next((one for one in found if _has_same_value(one, failure)), found[0])
+                found.remove(same)
+                yield failure, same
+                break
+            if earlier[step, record] > 0:
+                earlier[step, record] -= 1
+                break
         else:
-            earlier[step, record] -= 1
+            yield failure, None
+
+
+def _has_same_value(one: Letter, other: Letter) -> bool:
+    return (one.value, one.step_value) == (other.value, other.step_value)
 
 
 def _steps_before(node: Node) -> set[str]:
@@ -90,65 +109,132 @@ def _only_steps_after(node: Node) -> Iterator[str]:
 
 
 class BuildFailures:
-    """Reads the failures of two versions from the cluster."""
+    """The failures and letters of the live version and the next one, once both have stopped."""
 
-    def __init__(self, admin: Admin, topology: Topology) -> None:
+    def __init__(self, admin: Admin, topology: Topology, versions: Versions) -> None:
         self._admin, self._topology = admin, topology
-        self._checked: Mapping[Partition, OffsetRange] = {}
+        live = self._live = application_id(name_and_version(topology.app)[0], versions.live)
+        self._carrier = LetterCarrier(topology, live, versions.kept)
+        self._store = AppLetters(admin, live, topology)
+        self._letters = self._store.of_version(live)
+        self._open = [one for one in self._letters if not one.is_settled]
+        previous = versions.previous if versions.is_rollback else None
+        self._start, self._switch = (
+            (previous.failure_offset, previous.switch) if previous else (0, "")
+        )
 
-    def refuse_new(self, live: str) -> None:
-        """Raises StateError, REBUILD_FAILURES, if the new version has committed any new failure."""
-        ranges = self._ranges(failure_topic(self._topology.app))
-        counts, examples = Counter[str](), dict[str, str]()
-        for failure in self._new(ranges, live) if ranges != self._checked else ():
-            counts[failure.step] += 1
-            examples.setdefault(failure.step, shortened(" ".join(failure.error.split()), 200))
-        found = [f"{n:,} in {step} ({examples[step]})" for step, n in counts.most_common()]
-        found += [
-            f"up to {x.start:,} that {p.topic} no longer has" for p, x in ranges.items() if x.start
+        counts, examples, again = Counter[str](), dict[str, str](), dict[str, Letter]()
+        for failure, letter in self._matches():
+            if letter is not None:
+                again[letter.identity] = failure
+            else:
+                counts[failure.step] += 1
+                examples.setdefault(failure.step, shortened(" ".join(failure.error.split()), 200))
+        self.new = [FailedStep(step, n, examples[step]) for step, n in counts.most_common()]
+        self.new += [
+            FailedStep("unknown steps", one.start - self._start, f"{part.topic} no longer has them")
+            for part, one in _ranges(admin, failure_topic(topology.app)).items()
+            if one.start > self._start
         ]
-        if found:
+        partitions = admin.partition_counts()
+        self._carried = {
+            one.identity: self._carrier.carried(one, again.get(one.identity), partitions)
+            for one in self._open
+            if one.input
+        }
+
+    def refuse_new(self) -> None:
+        """Raises StateError, REBUILD_FAILURES, if the next version has committed any new failure."""
+        if found := "; ".join(f"{x.count:,} in {x.step} ({x.error})" for x in self.new):
             raise StateError(
-                f"records fail in {self._topology.app} that did not fail in {live}: {'; '.join(found)}",
+                f"records fail in {self._topology.app} that did not fail in {self._live}: {found}",
                 code="REBUILD_FAILURES",
                 hint="make the new code read the old records, and rebuild again; or pass"
                 " --accept-failures to switch to tables that lack these records",
             )
-        self._checked = ranges
 
-    def release_letters(self, versions: Versions) -> int:
-        """After a switch, write the dead letters of its new failures, each once; return how many."""
-        admin, name = self._admin, name_and_version(self._topology.app)[0]
-        app, old = application_id(name, versions.live), application_id(name, versions.replaced)
-        if not admin.commits(
-            old
-        ):  # An earlier run has done it, and gone on to delete that version.
-            return 0
-        held: defaultdict[str, list[ReceivedRecord]] = defaultdict(list)
-        for failure in self._new(self._ranges(failure_topic(app)), old):
-            if topic := failure.field("destination"):
-                held[topic].append(failure.record)
-        for topic, records in held.items():
-            written = {x.field(_HELD_AT) for x in self._read(topic) if x.app == app}
-            now_ms = admin.clock.now_ms()
-            rows = [
-                (x.key, x.value, now_ms, [*x.headers, (PREFIX + _HELD_AT, b"%d" % x.offset)], None)
-                for x in records
-                if str(x.offset) not in written
-            ]
-            admin.append(topic, rows)
-        return sum(map(len, held.values()))
+    def refuse_lost_results(self) -> None:
+        """Raises StateError if an open letter could not write its results after the switch."""
+        refuse_unsent_commands(self._live, self._carrier.stranded(self._open), "rebuild")
+        for one in self._open:
+            if one.input and not self._carrier.can_replay(one, self._carried[one.identity]):
+                raise switch_blocked(
+                    f"{one.step} has a dead letter, {one.id}, whose record {self._topology.app} has"
+                    " processed: its results cannot be written without counting the record twice",
+                    f"replay or drop that step's letters now (flowlog dlq list {self._store.app}"
+                    f" --step {one.step}); or rebuild again, which leaves their records to a replay",
+                )
 
-    def _ranges(self, topic: str) -> dict[Partition, OffsetRange]:
-        """To the high watermarks: an open transaction may hide what a later one has committed."""
-        return self._admin.offset_ranges(self._admin.partitions([topic]))
+    def prepare_switch(self, switch: str) -> int:
+        """Write what the letters need after a switch of this name, and what does no harm without it.
 
-    def _read(self, topic: str) -> Iterator[Letter]:
-        return (Letter("", one) for one in read_records(self._admin, self._ranges(topic)))
+        Returns `PreviousVersion.failure_offset`.
+        """
+        admin, old = self._admin, failure_topic(self._live)
+        self._store.carry(self._carried)
+        accepted = (
+            failure.with_fields(input=given, switch=switch)
+            for failure, letter in (self._matches() if self.new else ())
+            if not letter
+            and failure.field("destination")
+            and (given := self._carrier.accepted(failure))
+        )
+        _append(admin, failure_topic(self._topology.app), accepted)
+        offset = sum(one.end for one in _ranges(admin, old).values())
+        if lacking := [one for one in self._open if one.input and not one.obstacle]:
+            _create(admin, old)
+            _append(
+                admin,
+                old,
+                (x.with_fields(destination=x.record.topic, switch=switch) for x in lacking),
+            )
+        return offset
 
-    def _new(self, ranges: Mapping[Partition, OffsetRange], old: str) -> Iterator[Letter]:
-        if any(one.record_count for one in ranges.values()):
-            letters = AppLetters(self._admin, old, self._topology).read(waits=True)
-            earlier = earlier_failures(old, self._read(failure_topic(old)), letters)
-            failures = (Letter("", one) for one in read_records(self._admin, ranges))
-            yield from new_failures(self._topology, failures, earlier)
+    def _matches(self) -> Iterator[tuple[Letter, Letter | None]]:
+        failures = (
+            one
+            for one in _read(self._admin, failure_topic(self._topology.app), self._start)
+            if one.field("switch") in ("", self._switch) and not self._carrier.is_off(one)
+        )
+        if (first := next(failures, None)) is not None:
+            earlier = earlier_failures(_read(self._admin, failure_topic(self._live)), self._letters)
+            yield from match_failures(self._topology, chain([first], failures), self._open, earlier)
+
+
+def release_letters(admin: Admin, app: str, switch: str) -> int:
+    """After a switch, write the dead letters of its new failures, each once; return how many."""
+
+    def held() -> Iterator[Letter]:
+        return (one for one in _read(admin, failure_topic(app)) if one.field("switch") == switch)
+
+    counts = Counter(one.field("destination") for one in held())
+    for topic in counts:
+        written = {x.field("held") for x in _read(admin, topic) if x.field("switch") == switch}
+        letters = (
+            one.with_fields(held=str(one.record.offset))
+            for one in held()
+            if one.field("destination") == topic and str(one.record.offset) not in written
+        )
+        _append(admin, topic, letters)
+    return counts.total()
+
+
+def _create(admin: Admin, topic: str) -> None:
+    if topic not in admin.partition_counts():
+        create(admin, topic, 1, {**SETTINGS, "retention.bytes": str(KEPT_BYTES)})
+
+
+def _ranges(admin: Admin, topic: str) -> dict[Partition, OffsetRange]:
+    """To the high watermarks: an open transaction may hide what a later one has committed."""
+    return admin.offset_ranges(admin.partitions([topic]))
+
+
+def _read(admin: Admin, topic: str, start: int = 0) -> Iterator[Letter]:
+    ranges = {p: OffsetRange(max(start, x.start), x.end) for p, x in _ranges(admin, topic).items()}
+    return (Letter("", one) for one in read_records(admin, ranges))
+
+
+def _append(admin: Admin, topic: str, letters: Iterator[Letter]) -> None:
+    while batch := list(islice(letters, _APPENDED_AT_ONCE)):
+        now_ms = admin.clock.now_ms()
+        admin.append(topic, [(x.key, x.value, now_ms, x.record.headers, None) for x in batch])

@@ -6,10 +6,10 @@ For the sequence, and why no result is lost or duplicated, see docs/decisions, 0
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from uuid import uuid4
 
 from flowlog.base.backoff import Backoff
@@ -17,33 +17,44 @@ from flowlog.base.text_values import plural
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.state.rocks import delete_stores
-from flowlog.streams.stored.versions import Versions
+from flowlog.streams.refusals import switch_blocked
+from flowlog.streams.stored.positions import NOTHING_READ
+from flowlog.streams.stored.versions import PreviousVersion, Versions
 from flowlog.streams.topology.names import (
     application_id,
     cron_topic,
-    failure_topic,
     name_and_version,
-    reset_topic,
 )
 from flowlog.streams.topology.topology import Topology
 
+from .connector_checks import check_connectors
 from .handover import ProgressPair, VersionProgress, next_step, progress_of, timed_topics
-from .inventory import Inventory, state_folders, take_inventory
-from .letters import open_letters, refuse_unsent_commands
-from .logs import VersionLog, read_definitions
-from .new_failures import BuildFailures
+from .inventory import state_folders, take_inventory
+from .letters import AppLetters
+from .logs import VersionLog, mark_partly_built, read_definitions
+from .new_failures import release_letters
 from .placement_log import as_placed
+from .previous_version import (
+    LEAVE_S,
+    delete_local_state,
+    delete_previous,
+    delete_version,
+    open_resyncs,
+    request_corrections,
+    version_inventory,
+)
+from .rebuild_input import input_gaps, refuse_gaps, survey_input
 from .rebuild_plan import (
     WALL_CLOCK_HINT,
     RebuildFacts,
+    RebuildOptions,
     RebuildPlan,
     plan_rebuild,
 )
-from .reset import delete_resources
+from .resync import wait_for_resyncs
+from .switch import VersionSwitch
 
 POLL_INTERVAL_S: Final = 0.3
 GIVE_UP_S: Final = 20.0
@@ -51,7 +62,6 @@ GIVE_UP_S: Final = 20.0
 AGREE_S: Final = 5.0
 """How long to wait for both versions' stream times to agree once all input is read."""
 PAUSE_S: Final = Backoff(4.0, 300.0)
-LEAVE_S: Final = 60.0
 DISAGREEMENTS_MAX: Final = 3
 BACKLOG_S: Final = 3.0
 """Records newer than this do not count as backlog."""
@@ -62,7 +72,7 @@ Pause = Callable[[float], None]
 
 
 class Rebuild:
-    """One run of the rebuild command."""
+    """One run of `flowlog app rebuild`, `promote` or `rollback`."""
 
     def __init__(
         self,
@@ -70,21 +80,18 @@ class Rebuild:
         topology: Topology,
         state_dir: Path | None,
         report: Report,
-        *,
-        accepts_failures: bool = False,
+        **options: Any,
     ) -> None:
-        """Does not connect yet; `report` receives progress messages."""
+        """Does not connect yet; `report` receives progress messages. See `RebuildOptions`."""
         self._admin, self._clock = admin, admin.clock
-        self._accepts_failures = accepts_failures
-        self._failures = BuildFailures(admin, topology)
+        self.options = RebuildOptions(**options)
         self._topology = topology
         self._state_dir = state_dir
         self._report = report
         self.app, self.version = name_and_version(topology.app)
-        self._clocks = [node.name for _, node in topology.stores() if node.is_clock]
         self._log = VersionLog(admin, self.app, refuses_hidden=True)
         self._name = uuid4().hex
-        self._disagreement_count = 0
+        self._disagreement_count = self._wait_count = 0
         self._try_count = 0
         self._next_try_s = 0.0
 
@@ -95,73 +102,150 @@ class Rebuild:
     def has_switched(self) -> bool:
         """Whether an earlier run has made this version live, and left `clean_up` to do."""
         versions = self._log.refresh()
-        return bool(versions.replaced) and versions.live == self.version
+        return (
+            bool(versions.replaced or self._is_expired(versions)) and versions.live == self.version
+        )
 
     def plan(self) -> RebuildPlan:
         """Ask the cluster, and plan; see `plan_rebuild`. Nothing changes."""
         versions = self._log.refresh()
         live = application_id(self.app, versions.live)
         followed, state = self._topics_read_by(live), state_folders(self._state_dir, live)
-        inventory = replace(self._inventory(live), definitions=read_definitions(self._admin, live))
-        facts = RebuildFacts(versions, inventory, followed, self._open_letters(live), state)
         self._topology = as_placed(self._admin, self._topology)
-        return plan_rebuild(self._topology, facts)
+        admin, topology = self._admin, self._topology
+        inventory = replace(
+            version_inventory(admin, live), definitions=read_definitions(admin, live)
+        )
+        letters = [
+            x for x in AppLetters(admin, live, topology).of_version(live) if not x.is_settled
+        ]
+        own = take_inventory(admin, topology.app, topology)
+        found = survey_input(admin, topology, resumes=self.options.kind != "rebuild")
+        facts = RebuildFacts(versions, inventory, followed, letters, state, own, found)
+        return plan_rebuild(topology, facts, self.options)
 
     @contextmanager
     def apply(
         self, plan: RebuildPlan, worker: Callable[[], AbstractContextManager[Pause]]
     ) -> Iterator[Pause]:
-        """Build, switch, and delete the old version. In the block, the new version is live.
+        """Build, switch, and correct the outputs. In the block, the new version is live, or held.
 
-        After an error before the switch, the new version is deleted, and the old one goes on.
+        After an error before the switch the old version goes on. The new one is deleted, unless it
+        was held before, is the previous version, or only its switch is blocked.
 
         Args:
             worker: runs a worker of the new version, until the block has ended.
         """
+        check_connectors(self._admin, self._topology)
+        stays = self.options.kind == "promote"
         try:
             self._begin(plan)
-            with worker() as pause:
-                self._lead(pause)
-                self._report(f"version {self.version} of {self.app} is live")
-                try:
-                    self.clean_up()
-                except FlowlogError as error:  # The new version works regardless.
-                    self._report(
-                        f"the old version is not deleted yet: {error}; run the rebuild again"
-                    )
+            switch = VersionSwitch(self._admin, self._topology, plan, self.options)
+            with closing(switch), worker() as pause:
+                self._lead(pause, switch)
+                stays = True
+                if not self.options.holds:
+                    self._follow_switch(pause)
                 yield pause
+        except StateError as error:
+            stays |= error.code == "SWITCH_BLOCKED" and self.options.kind == "rebuild"
+            raise
         finally:
             try:
-                if self._abandon(only_own=True):
-                    self._report("rebuild aborted; the old version keeps running")
+                self._end(stays=stays)
             except FlowlogError as error:
                 self._report(
-                    f"the new version is not deleted yet: {error}; run it again with --abort"
+                    f"the new version is not deleted yet: {error}; run the rebuild with --abort"
                 )
 
+    def _follow_switch(self, pause: Pause) -> None:
+        admin, app = self._admin, self._topology.app
+        try:
+            self._wait_for_tasks(pause)
+        finally:
+            self._report(f"version {self.version} of {self.app} is live")
+        request_corrections(admin, self.app, self._log.versions)
+        wait_for_resyncs(admin, app, open_resyncs(admin, app), pause, self._report)
+        try:
+            self.clean_up()
+        except FlowlogError as error:  # The new version works regardless.
+            self._report(f"the old version is not cleaned up yet: {error}; run this command again")
+
+    def _wait_for_tasks(self, pause: Pause) -> None:
+        """The workers start again with all steps. Give them a while, until they answer queries."""
+        end_s = self._clock.monotonic_s() + GIVE_UP_S
+        with suppress(ClientError):
+            while self._clock.monotonic_s() < end_s:
+                now = progress_of(self._admin, self._topology.app)
+                if now.offsets and not any(now.finished.values()):
+                    return
+                pause(POLL_INTERVAL_S)
+
+    def _end(self, *, stays: bool) -> None:
+        if not stays:
+            if self._abandon(only_own=True):
+                self._report(f"{self.options.kind} aborted; the live version keeps running")
+        elif (versions := self._log.refresh()).rebuild == self._name:
+            if versions.step != "building":
+                self._log.propose(versions.then(step="building"))
+            self._report(
+                f"version {self.version} of {self.app} is held: flowlog app promote switches to it,"
+                " and flowlog app rebuild --abort deletes it"
+            )
+
     def _begin(self, plan: RebuildPlan) -> None:
-        """Delete leftovers of earlier runs, and allow workers of the new version to start.
+        """Finish or delete what earlier runs have left, and allow workers of this version to start.
 
         Raises:
             StateError: another process changes the versions at the same time.
         """
-        self.clean_up()
-        self._abandon()
-        if self._log.versions.live != plan.live:  # The plan may have waited for a confirmation.
+        admin, kind, live = self._admin, self.options.kind, application_id(self.app, plan.live)
+        if self._log.refresh().live != plan.live:  # The plan may have waited for a confirmation.
             raise self._superseded_error()
-        self._delete(application_id(self.app, self.version))
-        entry = self._log.versions.then(
-            live=plan.live,
+        self._finish_switch()
+        wait_for_resyncs(admin, live, open_resyncs(admin, live), self._clock.sleep, self._report)
+        if kind == "rebuild":
+            self._abandon()
+            delete_previous(admin, self.app, self._log.versions)
+        versions = self._log.refresh()
+        is_ready = {
+            "rebuild": not versions.previous and not versions.next,
+            "promote": versions.next == self.version,
+            "rollback": versions.previous and versions.previous.until_ms,
+        }[kind]
+        if versions.live != plan.live or not is_ready:
+            raise self._superseded_error()
+        if kind == "rebuild":
+            self._delete(self._topology.app)
+            self._skip_unused_input(plan)
+        if plan.kept or plan.deferred:
+            mark_partly_built(admin, self._topology.app)
+        entry = versions.then(
             next=self.version,
             step="building",
             rebuild=self._name,
             followed=plan.sources,
+            kept=plan.kept,
+            deferred=plan.deferred,
         )
         if not self._log.propose(entry):
             raise self._superseded_error()
 
-    def _lead(self, pause: Pause) -> None:
-        """Return when the new version is live.
+    def _skip_unused_input(self, plan: RebuildPlan) -> None:
+        """Streams that lead to no recomputed store begin where the live version is."""
+        if self._topology.placement.number:  # Its routers read everything.
+            return
+        unused = self._topology.stream_topics().intersection(plan.sources) - plan.reads.keys()
+        commits = self._admin.commits(application_id(self.app, plan.live))
+        if offsets := {
+            Partition(x.topic, x.partition): x.offset for x in commits if x.topic in unused
+        }:
+            self._admin.set_offsets(
+                self._topology.app, offsets, dict.fromkeys(offsets, NOTHING_READ)
+            )
+
+    def _lead(self, pause: Pause, switch: VersionSwitch) -> None:
+        """Return when the new version is live, or held.
 
         Raises:
             StateError: another run of the command has taken over, or the live version cannot stop.
@@ -177,27 +261,37 @@ class Rebuild:
                     return
                 if versions.rebuild != self._name:
                     raise self._superseded_error()
+                if self.options.holds and versions.cut:
+                    return
                 if versions.step != step:
                     step, since_s = versions.step, self._clock.monotonic_s()
                     self._report(self._describe(versions))
                 now = self._take_step(
-                    versions, before, waited_s=self._clock.monotonic_s() - since_s
+                    versions, before, switch, waited_s=self._clock.monotonic_s() - since_s
                 )
+                if self._clock.monotonic_s() > before_s + BACKLOG_S:
+                    before, before_s = now, self._clock.monotonic_s()
+                    self._check_input(versions)
             except ClientError as error:
                 if not is_transient(error):
                     raise
                 self._report(f"waiting for the cluster: {error}")
                 continue
-            if self._clock.monotonic_s() > before_s + BACKLOG_S:
-                before, before_s = now, self._clock.monotonic_s()
             if step == "building" and self._clock.monotonic_s() > reported_s + 10:
                 reported_s = self._clock.monotonic_s()
                 self._report(self._describe_rest(versions, now))
 
+    def _check_input(self, versions: Versions) -> None:
+        """Retention goes on during a build."""
+        if not self.options.accepts_missing_input:
+            found = survey_input(self._admin, self._topology, resumes=True)
+            refuse_gaps(list(input_gaps(self._topology, versions.kept, found)))
+
     def abort(self) -> None:
         """Abandon the version being built, and delete what an interrupted abort has left of this one."""
         self._abandon()
-        if self.version > self._log.versions.live:
+        versions = self._log.versions  # After a rollback, corrections may still read this version.
+        if self.version > max(versions.live, versions.previous.version if versions.previous else 0):
             self._delete(self._topology.app)
 
     def _abandon(self, *, only_own: bool = False) -> int:
@@ -213,23 +307,35 @@ class Rebuild:
             if only_own and versions.rebuild != self._name:
                 break
             if self._log.propose(versions.settled()):
-                self._delete(application_id(self.app, versions.next))
+                if not versions.is_rollback:
+                    self._delete(application_id(self.app, versions.next))
                 return versions.next
         return 0
 
     def clean_up(self) -> None:
-        """Delete the replaced version's resources once its workers have stopped.
+        """Do what is left of the last switch, and delete the replaced version if its time is over.
 
         Raises:
-            StateError: the workers do not stop.
+            StateError: its workers do not stop.
         """
-        versions = self._log.refresh()
-        if versions.replaced:
-            replaced = application_id(self.app, versions.replaced)
-            if count := self._failures.release_letters(versions):
-                self._report(f"wrote {plural(count, 'dead letter')} for the new failures")
-            self._delete(replaced, versions.leftover)
-            self._log.propose(versions.then(replaced=0, leftover=()))
+        self._finish_switch()
+        if self._is_expired(self._log.versions):
+            delete_previous(self._admin, self.app, self._log.versions)
+
+    def _is_expired(self, versions: Versions) -> bool:
+        return versions.previous is not None and versions.previous.until_ms <= self._clock.now_ms()
+
+    def _finish_switch(self) -> None:
+        admin, versions = self._admin, self._log.refresh()
+        if not versions.replaced:
+            return
+        request_corrections(admin, self.app, versions)
+        previous, live = versions.previous, application_id(self.app, versions.live)
+        if previous and (count := release_letters(admin, live, previous.switch)):
+            self._report(f"wrote {plural(count, 'dead letter')} for the new failures")
+        delete_local_state(admin, application_id(self.app, versions.replaced), self._state_dir)
+        previous = previous or PreviousVersion(versions.replaced, 0, versions.leftover)
+        self._log.propose(versions.then(replaced=0, leftover=(), previous=previous))
 
     def has_other_workers(self) -> bool:
         """Whether the app has workers besides this command's; False if the cluster is down."""
@@ -241,7 +347,7 @@ class Rebuild:
             return False
 
     def _take_step(
-        self, versions: Versions, before: ProgressPair, *, waited_s: float
+        self, versions: Versions, before: ProgressPair, switch: VersionSwitch, *, waited_s: float
     ) -> ProgressPair:
         """Append the next entry if it is due; return both versions' progress.
 
@@ -265,21 +371,13 @@ class Rebuild:
         timed = timed_topics(self._topology, live)
         step = next_step(versions, before, now, timed)
         if step == "":
-            self._check_switch(live)
-            self._log.propose(
-                versions.settled(
-                    live=self.version,
-                    replaced=versions.live,
-                    leftover=tuple(sorted(self._inventory(live).named_topics)),
-                    last_ticks={
-                        clock: now.live.times.get(Partition(cron_topic(live, clock), 0), -1)
-                        for clock in self._clocks
-                    },
-                )
-            )
-        elif step is not None:
-            if step != "stopping" or self._clock.monotonic_s() > self._next_try_s:
+            self._hand_over(versions, now, switch, waited_s=waited_s)
+        elif step == "stopping":
+            if self._clock.monotonic_s() > self._next_try_s:
+                switch.prepare()
                 self._log.propose(versions.then(step=step))
+        elif step is not None:
+            self._log.propose(versions.then(step=step))
         elif versions.step != "building":
             is_level = now.is_level(versions.number, versions.followed)
             if waited_s > (AGREE_S if is_level else GIVE_UP_S):
@@ -287,6 +385,21 @@ class Rebuild:
                     self._note_disagreement(now.disagreeing(timed)[0], versions.live)
                 self._try_later(versions)
         return now
+
+    def _hand_over(
+        self, versions: Versions, now: ProgressPair, switch: VersionSwitch, *, waited_s: float
+    ) -> None:
+        """Both versions have finished. If the live one resumes meanwhile, no entry takes effect."""
+        if self.options.holds:
+            self._log.propose(versions.then(step="building", cut=switch.cut(versions)))
+        elif (reason := next(switch.waits_for(), None)) is None:
+            self._log.propose(switch.entry(versions, now.live))
+        elif waited_s > GIVE_UP_S:
+            self._wait_count += 1
+            if self._wait_count == DISAGREEMENTS_MAX:
+                raise switch_blocked(reason, "let it catch up, and try again")
+            self._report(reason)
+            self._try_later(versions)
 
     def _try_later(self, versions: Versions) -> None:
         """Resume the live version, with increasing backoff: each attempt delays its consumers."""
@@ -313,8 +426,9 @@ class Rebuild:
 
     def _describe(self, versions: Versions) -> str:
         live, new = f"version {versions.live}", f"version {self.version}"
+        reads = "reads from the start" if self.options.kind == "rebuild" else "catches up"
         return {
-            "building": f"{new} reads from the start; {live} writes and serves queries as before",
+            "building": f"{new} {reads}; {live} writes and serves queries as before",
             "stopping": f"{new} has caught up; {live} is finishing its in-flight work",
             "handover": f"{live} has finished; {new} reads up to the same offsets",
         }[versions.step]
@@ -339,47 +453,16 @@ class Rebuild:
             self._clock.sleep(POLL_INTERVAL_S)  # the group is rebalancing
         return set()
 
-    def _inventory(self, app: str) -> Inventory:
-        inventory = take_inventory(self._admin, app)
-        self._admin.refuse_hidden(
-            {*inventory.unlisted_topics, reset_topic(app), failure_topic(app)}
-        )
-        return inventory
-
-    def _open_letters(self, live: str) -> list[Letter]:
-        return [
-            one for one in open_letters(self._admin, live, self._topology) if one.app in ("", live)
-        ]
-
-    def _check_switch(self, live: str) -> None:
-        """Raises StateError if the switch would lose commands or records. Both versions have finished."""
-        if self._topology.aggregate_topics():  # The live version goes on writing letters.
-            refuse_unsent_commands(self.app, self._open_letters(live), "rebuild")
-        if not self._accepts_failures:
-            self._failures.refuse_new(live)
-
-    def _delete(self, app: str, topics: tuple[str, ...] | None = None) -> None:
-        """Delete a version's resources; `topics` defaults to all that look like its own."""
-        deadline_s = self._clock.monotonic_s() + LEAVE_S
-        while self._admin.members(app):
-            if self._clock.monotonic_s() > deadline_s:
-                raise StateError(
-                    f"workers of {app} are still running",
-                    code="APP_RUNS",
-                    hint="stop them, and run this command again to finish the cleanup",
-                    try_command=f"flowlog groups members {app}",
-                )
-            # The cluster sends no notification, so poll.
-            self._clock.sleep(POLL_INTERVAL_S)
-        inventory = self._inventory(app)
-        known = inventory.partition_counts.keys()
+    def _delete(self, app: str) -> None:
+        """Delete a version that has never been live, with all topics that look like its own."""
+        delete_local_state(self._admin, app, self._state_dir)
+        inventory = version_inventory(self._admin, app)
         own = {*inventory.internal_topics, *inventory.cron_topics}
         if app == self._topology.app:  # Without its commits, only the code names a cron's topic.
-            own |= {cron_topic(app, clock) for clock in self._clocks}
-        wanted = {*(own if topics is None else topics), reset_topic(app)}
-        for folder in state_folders(self._state_dir, app):
-            delete_stores(folder)
-        delete_resources(self._admin, app, topics=known & wanted, producers=inventory.producers)
+            own |= {
+                cron_topic(app, node.name) for _, node in self._topology.stores() if node.is_clock
+            }
+        delete_version(self._admin, inventory, own)
 
     def _superseded_error(self) -> StateError:
         return StateError(

@@ -117,6 +117,7 @@ class Committer:
         tasks = [task for task in tasks if self._flush(task, started_s, task.id in released, end_s)]
         if not tasks:
             return True
+        links.guard.check_commit()
         for task in tasks:  # All steps have run, so no transaction waits for them.
             self._steps.send(task)
         if has_read and links.output.transactional_id:  # The producer gets ready meanwhile.

@@ -21,6 +21,7 @@ from flowlog.streams.dead_letters import Letter
 from flowlog.streams.ports import Transport, Work
 from flowlog.streams.runtime.tasks.replayer import place_of
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.failures import record_of
 
 from .links import Links
 from .step_runner import StepRunner
@@ -82,7 +83,11 @@ class Replays:
         with self._lock:
             served, waiting = self._served_ticket, list(self._log.replays.waiting.items())
         end_s = clock.monotonic_s() + WORK_S
-        for name, (request, letter) in waiting:
+        deferred = {one.record for one in self._links.guard.versions.deferred}
+        for name, (request, asked) in waiting:
+            letter = self._log.replays.as_seen_by(self._links.app, asked)
+            if deferred and record_of(letter) in deferred:
+                continue  # The next version has left the record out, and replays it after the switch.
             task = by_part.get(self._place(letter))
             if task is None or not _is_free(task):
                 continue

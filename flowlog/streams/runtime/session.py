@@ -120,14 +120,19 @@ class Session:
     def is_over(self) -> bool:
         """Whether the worker has to stop, or to start again with other topics."""
         may_join = not self.has_joined and not (self._snapshots and self._snapshots.are_missing)
-        has_changed = self.links.matches.has_changed or self.links.topics.has_new_writers
+        has_changed = self.is_outdated or self.links.topics.has_new_writers
         return self.links.stop.is_set() or has_changed or may_join
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the next session has other topics, or runs the steps that a build left out."""
+        return self.links.matches.has_changed or self.links.guard.is_outdated
 
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
-        self.links.topics.maybe_publish_types(is_live=self.links.guard.role.is_live)
         if self._connectors is not None and self.links.guard.role.is_live:
             self._connectors.follow(self._transport, self.links.app, self.committer.address)
+            self._connectors.set_hurry(is_handing_over=bool(self.links.guard.drain_request))
         if self.has_joined or self._snapshots is None:
             try:
                 self.loop.step()
@@ -142,6 +147,8 @@ class Session:
 
     def release(self) -> None:
         """Commit, and end all tasks."""
+        if self.links.guard.is_outdated:
+            self.committer.drop_work()
         self.membership.on_revoked(self.tasks.partitions())
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
@@ -231,7 +238,10 @@ def _connect(
     guard.check()
     matches = stack.enter_context(closing(MatchWatch(transport, admin, topology)))
     topics = AppTopics(
-        admin, matches.start(), partitions=app.partitions, is_live=guard.role.is_live
+        admin,
+        guard.restrict(matches.start()),
+        partitions=app.partitions,
+        is_live=guard.role.is_live,
     )
     # Without a transaction, a crash would let a migration convert some rows twice.
     is_transactional = app.processing != "at_least_once" or topics.may_migrate

@@ -3,13 +3,18 @@
 A version being built reads no further than the live version has committed, and writes only to its
 internal topics. At handover both stop at the same offsets: later messages are held back here, and
 the offset commits report when all earlier ones are processed.
+
+Such a version runs only the steps that lead to recomputed state. So its session commits nothing after
+the switch, and the worker starts a new one with all steps.
 """
 
 from __future__ import annotations
 
 import logging
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
@@ -19,6 +24,7 @@ from flowlog.client.permissions import grant_app_command
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.app_topics import AppTopics
 from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.previous_version import VersionExpiry, request_corrections
 from flowlog.streams.control.rebuild_plan import reads_what_it_writes, wall_clock_steps
 from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.ports import (
@@ -35,9 +41,10 @@ from flowlog.streams.ports import (
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
-from flowlog.streams.stored.failures import DESTINATION
-from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.stored.failures import DESTINATION, defer
+from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.stored.versions import VersionRole, Versions, role_of
+from flowlog.streams.topology.build_scope import steps_off
 from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import (
     application_id,
@@ -46,7 +53,10 @@ from flowlog.streams.topology.names import (
     reset_topic,
 )
 from flowlog.streams.topology.rekeying import has_state
+from flowlog.streams.topology.switched_off import without_steps
 from flowlog.streams.topology.topology import Topology
+
+from .inheritance import inherit
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
@@ -142,7 +152,17 @@ class VersionGuard:
         self._echoes = {topic for one in aggregates for topic in (one.events, one.outcomes)}
         """What aggregates write and read again. The live version reads it to the end."""
         self._sources = set(topology.source_topics()) - self._own_topics - self._echoes
-        self._uses_wall_clock = bool(wall_clock_steps(topology))
+        self._topology = topology
+        self._wall_clock_steps = set(wall_clock_steps(topology))
+        self._build: Versions | None = None
+        """The entry with which the session began, if the version was not live then."""
+        self._began_live = False
+        self.is_outdated = False
+        """Whether the version needs other steps than the session runs, so that it has to end."""
+        self._live_positions: dict[TopicPart, TaskPosition] = {}
+        self._followed_request = 0
+        """The drain request during which these were fetched."""
+        self._expiry = VersionExpiry(admin, self._app)
         self._role = VersionRole()
         self._applied_versions: Versions | None = None
         self._draining_since_s = 0.0
@@ -166,6 +186,51 @@ class VersionGuard:
     def role(self) -> VersionRole:
         """What the version may do now."""
         return self._role
+
+    @property
+    def versions(self) -> Versions:
+        """The last entry of the version log that it has read."""
+        return self._log.versions
+
+    def restrict(self, topology: Topology) -> Topology:
+        """The topology that the session runs. Call it once, after `check`."""
+        self._began_live = self._role.is_live
+        if self._began_live:
+            return topology
+        build = self._build = self._log.versions
+        records: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+        for one in build.deferred:
+            records[one.step, one.role].add(one.record)
+        off = steps_off(topology, build.kept)
+        if any(node.name in build.kept and node not in off for _, node in topology.stores()):
+            raise ConfigError(f"{topology.app} is being built from other code than this worker has")
+        checks = {step: partial(defer, own) for step, own in records.items()}
+        self._topology = without_steps(topology, off, checks)
+        return self._topology
+
+    def check_commit(self) -> None:
+        """Raises CommitRefusedError if work was done without all steps, and the version is live.
+
+        Another worker may know that already, and have sent the records that were processed here.
+        """
+        if not self._role.is_live and self._role.drain_request:
+            try:
+                self._log.refresh()
+            except ClientError as error:
+                raise CommitRefusedError(str(error)) from None
+            self._update_role()
+        if self.is_outdated:
+            raise CommitRefusedError(f"version {self._version} has another role now")
+
+    def hand_over(self, task: Task) -> bool:
+        """Prepare a task for the switch; False if it must not report yet that it has finished."""
+        if self._role.is_live:
+            return True
+        if self._followed_request != self._role.drain_request:
+            return False
+        live = application_id(self._app, self._log.versions.live)
+        inherit(task, self._topology, live, self._live_positions)
+        return True
 
     def check(self) -> None:
         """Read the version log to its end.
@@ -191,6 +256,7 @@ class VersionGuard:
                     raise unfinished_reset(live)
                 self._log.propose(versions.settled(live=self._version))
         self._update_role()
+        request_corrections(self._admin, self._app, versions)
         needs_all = self._commands or not self._role.is_live
         if needs_all and not self._transport.settings.reads_from_start:
             raise ConfigError(
@@ -205,7 +271,9 @@ class VersionGuard:
         except ClientError as error:
             log.warning("cannot check topic %s: %s", self._log.part.topic, error, extra=RARELY)
         self._update_role()
-        if self._role.followed:
+        if self._role.is_live:
+            self._expiry.maybe_delete(self._log.versions)
+        elif not self.is_outdated:
             self._follow()
         if self._role.is_live and self._role.drain_request:
             self._maybe_resume()
@@ -277,7 +345,9 @@ class VersionGuard:
 
         Negative if they can never finish, because the wall clock closes windows or fires timers.
         """
-        return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
+        request = self._role.drain_request
+        is_endless = request and self._wall_clock_steps.difference(self._log.versions.kept)
+        return -request if is_endless else request
 
     @property
     def releases_updates(self) -> bool:
@@ -307,7 +377,7 @@ class VersionGuard:
         self._follower = self._follower or self._transport.open_admin(is_quick=True)
         parts, live = set(self._limits), application_id(self._app, self._log.versions.live)
         try:
-            found = self._follower.commits(live, parts)
+            found = self._follower.commits(live, None if self._role.drain_request else parts)
         except ClientError as error:
             log.info("cannot read the live version's offsets: %s", error)
             self._next_follow_s = self._clock.monotonic_s() + FOLLOW_RETRY_S
@@ -315,12 +385,15 @@ class VersionGuard:
         for entry in found:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
             if position is not None:
+                self._live_positions[part] = position
+            if position is not None and part in parts:
                 self._limits[part] = entry.offset
                 self._live_releases &= isinstance(position.definition, str)
                 (self._idle.add if position.is_idle else self._idle.discard)(part)
                 if entry.topic in position.loading:
                     parts.discard(part)
         self._has_limit |= parts
+        self._followed_request = self._role.drain_request
 
     # Output
 
@@ -329,17 +402,7 @@ class VersionGuard:
         return _GuardedSender(sender, topics, self._may_write)
 
     def _may_write(self, topic: str) -> bool:
-        """Whether this version may write to an external topic.
-
-        During handover the version log is refreshed first: another worker may already know that
-        this version is live, and have sent the records being processed here.
-        """
-        if not self._role.is_live and self._role.drain_request:
-            try:
-                self._log.refresh()
-            except ClientError as error:
-                raise CommitRefusedError(str(error)) from None  # the work is done again
-            self._update_role()
+        """Whether this version may write to an external topic."""
         if not self._role.is_live and topic in self._sources - self._commands:
             raise reads_what_it_writes(topic)
         return self._role.is_live
@@ -348,9 +411,16 @@ class VersionGuard:
         if self._log.versions is self._applied_versions:
             return
         self._applied_versions, before = self._log.versions, self._role
-        self._role = role_of(self._app, self._version, self._applied_versions)
-        if self._role.is_live and not before.is_live:
-            log.info("version %d of %s is live", self._version, self._app)
+        now, build = self._applied_versions, self._build
+        role = role_of(self._app, self._version, now)
+        if build and (role.is_live or (now.kept, now.deferred) != (build.kept, build.deferred)):
+            if role.is_live and not self.is_outdated:
+                log.info("version %d of %s is live", self._version, self._app)
+            self.is_outdated = True
+            return
+        self._role = role
+        # A worker that was paused during a switch may find its version catching up again.
+        self.is_outdated |= self._began_live and now.is_rollback and not role.is_live
         if self._role.is_live and self._log.versions.step == "stopping":
             self._choose_stop_offsets()
         if self._role.drain_request and not before.drain_request:

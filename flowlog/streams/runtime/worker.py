@@ -228,7 +228,7 @@ class Worker(ServedWorker):
             session.release()
         finally:
             # Across these restarts, the address stays.
-            if session.has_joined and not session.links.matches.has_changed:
+            if session.has_joined and not session.is_outdated:
                 self._stop_queries()
 
     def _serve_queries(self, session: Session) -> None:

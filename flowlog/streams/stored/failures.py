@@ -2,20 +2,33 @@
 
 Its records have the headers of dead letters. That of a skipped record has only `step`, `exception` and
 `record`, a digest. While a version is being built, its dead letters go there whole, with `destination`.
+Before a switch, the command adds copies of letters with `switch`: to the new version those that it
+releases afterwards, and to the old version those that are open, for a rollback.
 See docs/decisions/0101-new-failures-stop-a-rebuild.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
 from flowlog.streams.dead_letters import PREFIX, Letter
 from flowlog.streams.operators.command_records import VERSION
+from flowlog.streams.operators.timers import source_message
 from flowlog.streams.records import Headers
 
 DESTINATION: Final = PREFIX + "destination"
+
+
+class DeferredError(Exception):
+    """The record is an open dead letter, which a build leaves to its replay."""
+
+
+def defer(records: Container[str], message: Any) -> None:
+    """Raises DeferredError if the message is one of these records."""
+    if source_message(message) is not None and _digest_of(message) in records:
+        raise DeferredError("the record is left to the replay of its dead letter")
 
 
 def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | None) -> Headers:
@@ -23,8 +36,7 @@ def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | No
     if message is None:
         digest = _digest(None, row[0], row[2], ()) if row else ""
     else:
-        origin = message.topic(), message.partition(), message.offset()
-        digest = _digest(origin, message.key(), message.timestamp()[1], message.headers() or ())
+        digest = _digest_of(message)
     fields = {"step": step, "exception": type(error).__qualname__, "record": digest}
     return [(PREFIX + name, text.encode()) for name, text in fields.items()]
 
@@ -35,6 +47,11 @@ def record_of(failure: Letter) -> str:
         return failure.identity
     time_ms = failure.field("timestamp") or failure.record.timestamp_ms
     return failure.field("record") or _digest(failure.origin, failure.key, time_ms, failure.headers)
+
+
+def _digest_of(message: Any) -> str:
+    origin = message.topic(), message.partition(), message.offset()
+    return _digest(origin, message.key(), message.timestamp()[1], message.headers() or ())
 
 
 def _digest(

@@ -9,26 +9,83 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from flowlog.streams.errors import StateError
+
+from .resyncs import Resync
 
 Step = Literal["", "building", "stopping", "handover"]
 """The phase of a rebuild. stopping: the live version finishes its in-flight work. handover: the
 next version reads up to where the live one stopped."""
 
 
+class DeferredRecord(NamedTuple):
+    """A dead letter's record, which a step of the next version leaves to a replay; see `record_of`."""
+
+    step: str
+    role: str
+    record: str
+
+
+class FailedStep(msgspec.Struct, frozen=True):
+    """How many records newly fail in a step, and the first one's kind of error."""
+
+    step: str
+    count: int
+    error: str
+
+
+class HeldCut(msgspec.Struct, frozen=True):
+    """A moment at which both versions had processed exactly the same input.
+
+    tables: those that are recomputed.
+    ends: by changelog, the end offset of each partition.
+    pending: see `PendingResults`.
+    """
+
+    at_ms: int
+    tables: tuple[str, ...]
+    ends: dict[str, tuple[int, ...]]
+    failures: tuple[FailedStep, ...]
+    pending: tuple[str, ...]
+
+
+class PreviousVersion(msgspec.Struct, frozen=True):
+    """The version that was live before the last switch, while its group and its topics exist.
+
+    until_ms: it is deleted from then on; 0 if it cannot come back.
+    kept: the stores that its successor has copied.
+    switch: names the switch in failure topics; see `stored.failures`.
+    failure_offset: from here on, its failure topic has what it lacks in a rollback.
+    corrections: what its successor has to write, so that the outputs equal the new tables.
+    placement: the number of the placement that its state has.
+    """
+
+    version: int
+    until_ms: int
+    topics: tuple[str, ...]
+    kept: tuple[str, ...] = ()
+    switch: str = ""
+    failure_offset: int = 0
+    corrections: tuple[Resync, ...] = ()
+    placement: int = 0
+
+
 class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     """A log entry: the version state from this entry on.
 
     live: the version that writes the app's outputs and serves queries.
-    next: the version being built; 0 if none.
+    next: the version being built, or catching up for a rollback; 0 if none.
     rebuild: the id of the command run that builds it.
     followed: the topics that both read; in these, the next version never passes the live one.
-    replaced: the previous version, whose resources are still to be deleted; 0 once they are.
-    leftover: the replaced version's topics to delete.
+    kept: the stores of the next version that are copied from the live one, and not recomputed.
+    deferred: the records that the next version leaves to replays.
+    cut: where `rebuild --hold` has compared the versions.
+    replaced: the previous version, until the command has done its work after the switch; then 0.
+    leftover: that version's topics. Earlier releases have no `previous`, and delete these.
     last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
     """
 
@@ -41,10 +98,24 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     replaced: int = 0
     leftover: tuple[str, ...] = ()
     last_ticks: dict[str, int] = msgspec.field(default_factory=dict)
+    kept: tuple[str, ...] = ()
+    deferred: tuple[DeferredRecord, ...] = ()
+    cut: HeldCut | None = None
+    previous: PreviousVersion | None = None
+
+    @property
+    def is_rollback(self) -> bool:
+        """Whether the previous version is catching up to take over again."""
+        return 0 < self.next < self.live
 
     def take(self, entry: Versions) -> Versions:
         """The state after applying an entry."""
-        return entry if entry.number == self.number + 1 else self
+        if entry.number != self.number + 1:
+            return self
+        if entry.rebuild and entry.rebuild == self.rebuild:
+            # A worker of an earlier release that resumes drops the fields that it does not know.
+            return self.then(step=entry.step, cut=entry.cut or self.cut)
+        return entry
 
     def then(self, **changes: Any) -> Versions:
         """The next entry, with these changes."""
@@ -52,7 +123,9 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def settled(self, **changes: Any) -> Versions:
         """The entry after which nothing is being built."""
-        return self.then(next=0, step="", rebuild="", followed=(), **changes)
+        return self.then(
+            next=0, step="", rebuild="", followed=(), kept=(), deferred=(), cut=None, **changes
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,11 +160,11 @@ def role_of(app: str, version: int, versions: Versions) -> VersionRole:
         return VersionRole(
             is_live=False, followed=frozenset(versions.followed), drain_request=drain_request
         )
-    if version < versions.live:
+    if version < versions.live or (versions.previous and versions.previous.version == version):
         raise StateError(
             f"version {versions.live} of {app} has taken over from version {version}",
             code="APP_REPLACED",
-            hint="restart this worker with the new code",
+            hint=f"restart this worker with the {'new' if version < versions.live else 'earlier'} code",
         )
     raise StateError(
         f"version {versions.live} of {app} is live, and version {version} has no tables yet",

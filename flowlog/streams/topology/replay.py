@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import cache, lru_cache
 from typing import Any
 
 from flowlog.streams.serdes.serde import Serde
@@ -11,6 +12,7 @@ from .code_writer import Cursor
 from .nodes import MapNode, Node, SourceNode
 from .rekeying import leads_to_state
 from .segment import Segment
+from .sends import sent_topics
 from .switched_off import PartialFuser
 from .topology import SubTopology, Topology
 
@@ -37,6 +39,53 @@ def gets_source_value(sub_topology: SubTopology, topic: str, step: Node) -> bool
         if topic in (source.topic.name, source.node.topic.name)
     ]
     return {same for node, same in routes(sub_topology, sources) if node is step} == {True}
+
+
+def steps_done(
+    topology: Topology, step: Node, counted: Collection[str], has_results: bool
+) -> frozenset[Node] | None:
+    """The steps that a replay from `step` must leave out; see `StepInput` for the arguments.
+
+    None if that cannot be done: a step has both state and results and owes only one of them, or the
+    ways part only after an async step or a repartition topic, where a replay looks like any record.
+    """
+    if not counted and not has_results:
+        return frozenset()
+    sources = {s.topic.name: s.node for sub in topology.sub_topologies for s in sub.sources}
+    readers = {w.node: sources[w.topic.name] for sub in topology.sub_topologies for w in sub.writes}
+
+    @cache
+    def owed(node: Node) -> frozenset[bool]:
+        """For each effect of this step and the later ones, whether it is still missing."""
+        own = {node.name not in counted} if node.has_store else set()
+        if may_send(node) or not (node.children or node.has_store):
+            own.add(not has_results)
+        # A table's outputs follow its rows, and each switch corrects them.
+        return frozenset(own).union(*map(owed, () if node.folds else node.children))
+
+    done, left = set[Node](), [step]
+    while left:
+        node = left.pop()
+        if True not in owed(node):
+            done.add(node)
+        elif False in owed(node):
+            if (
+                node.buffers
+                or node.is_side
+                or node in readers.values()
+                or (may_send(node) and has_results)
+            ):
+                return None
+            reader = readers.get(node)
+            left += [c for c in node.children if reader is None or c not in reader.children]
+            left += [reader] if reader else []
+    return frozenset(done)
+
+
+@lru_cache(maxsize=256)
+def may_send(node: Node) -> bool:
+    """Whether a step may call `ctx.send` or `ctx.execute`."""
+    return any(list(sent_topics(function)) for function in node.senders)
 
 
 def replay_segment(

@@ -15,7 +15,7 @@ from flowlog.streams.progress.horizon import TimeRules
 
 from .connectors import DeclaredConnector
 from .delays import reaches
-from .names import changelog_topic
+from .names import changelog_topic, cron_topic
 from .nodes import (
     DeciderNode,
     GlobalTableNode,
@@ -208,6 +208,7 @@ class Topology:
     pattern_partitions: in a test, the partition count that each pattern stands for.
     matches: the partitions that it reads through patterns; none until `with_matches`.
     placement: the default until `with_placement`.
+    off: the steps that do not run, because the version is being built; see `build_scope`.
     """
 
     app: str
@@ -226,6 +227,7 @@ class Topology:
     time_rules: TimeRules = field(default_factory=TimeRules)
     resources: tuple[DeclaredResource, ...] = ()
     connectors: tuple[DeclaredConnector, ...] = ()
+    off: frozenset[Node] = frozenset()
 
     def for_tests(self, fakes: Fakes | None = None) -> Topology:
         """The topology as `app.test()` runs it. Raises as `with_fakes`."""
@@ -295,6 +297,15 @@ class Topology:
         segments += [one.segment for sub in self.sub_topologies for one in sub.sources]
         written = {sink.name for one in segments if one is not None for sink in one.sinks.values()}
         return written & set(self.source_topics()) - {topic.name for topic in self.internal_topics}
+
+    def own_topics(self) -> set[str]:
+        """The topics that belong to this version alone."""
+        crons = {cron_topic(self.app, node.name) for _, node in self.stores() if node.is_clock}
+        return crons | {topic.name for topic in self.internal_topics}
+
+    def topic_in(self, other: str, topic: str) -> str:
+        """The name that one of its topics has in the version with that application id."""
+        return other + topic.removeprefix(self.app) if topic in self.own_topics() else topic
 
     def topic_sets(self) -> tuple[frozenset[str], ...]:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""

@@ -15,9 +15,14 @@ import pydantic
 import pytest
 
 import flowlog as fl
+from flowlog.client.topics import NewTopic
 from flowlog.errors import ConfigError
 from flowlog.io.postgres_source import connection, reading
 from flowlog.io.postgres_source.progress import Range
+from flowlog.streams.control.connector_checks import check_connectors
+from flowlog.streams.errors import StateError
+from flowlog.streams.transports.memory.admin import MemoryAdmin
+from flowlog.streams.transports.memory.cluster import MemoryCluster
 from tests.io.databases.database import Database
 from tests.io.databases.reader import SLOT, Item, Reader
 from tests.servers.postgres import PostgresServer
@@ -45,6 +50,26 @@ def test_rows_come_first_and_then_changes(pg, items):
     pg.sql("DELETE FROM t WHERE id = 2")
     expected = [(2, Item(2, None)), (1, Item(1, "b")), (1, None), (3, Item(3, "b")), (2, None)]
     assert items.take(5) == expected
+
+
+@servers
+def test_a_rebuild_learns_beside_the_live_reader_that_a_new_field_was_never_read(pg, items):
+    items.copy()
+    admin, topic = MemoryAdmin(MemoryCluster()), "shop-my-rows-positions"
+    admin.create_topic(NewTopic(topic, 1))
+    for name, position in items.positions.items():
+        admin.append(topic, [(name.encode(), msgspec.json.encode(position), 0, None, None)])
+
+    def check(value):
+        app = fl.App("shop", version=2)
+        app.table(app.source("my-rows", fl.io.postgres(pg.url, table="t", value=value)))
+        check_connectors(admin, app.topology())
+
+    check(Item)
+    with pytest.raises(StateError, match="was read without its column 'other'"):
+        check(TypedDict("Wider", {"id": int, "other": int}))
+    pg.sql("INSERT INTO t VALUES (2, 'b')")
+    assert [key for key, _ in items.take(2)] == [1, 2]
 
 
 @servers

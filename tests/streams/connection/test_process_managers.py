@@ -97,7 +97,7 @@ def test_a_step_cannot_write_commands_with_send(app, seats):
 
 def test_a_rebuild_refuses_the_live_versions_wall_clock_timers_before_it_starts(app, expiry):
     with pytest.raises(StateError, match="in version 1, expiry has wall-clock timers"):
-        _refuse_wall_timers(define(app.topology(), {}), 1)
+        _refuse_wall_timers(define(app.topology(), {}), 1, ())
 
 
 def test_a_step_sends_an_id_and_a_version_through_a_broker(app, seats, flowlog_broker, tmp_path):

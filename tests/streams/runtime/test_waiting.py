@@ -7,6 +7,7 @@ from unittest.mock import ANY, Mock, call
 import pytest
 
 import flowlog as fl
+from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
 from flowlog.streams.progress.timing import TIMING
@@ -529,9 +530,10 @@ def test_after_a_rebuild_records_wait_for_what_is_hidden_beyond_the_old_limit(st
     abort = run.hide(OTHER)
     for count in 1, 0, 0:
         run.step({FIRST: count}, after_s=0.21)
-    run.versions = BUILDING.settled(live=2)
-    for _ in range(3):
+    VersionLog(run.session.links.admin, "app").append(run.versions.settled(live=2))
+    for _ in range(8):  # The worker starts a session with all steps.
         run.step(after_s=0.2)
+    assert run.worker.session.tasks.running
     assert run.sent == []
     abort(is_aborted=True)
     run.step(after_s=0.2)

@@ -68,6 +68,15 @@ def rebuild(simulation, app, *, workers=1, **options):
     return run
 
 
+def promote(simulation, app, **options):
+    return rebuild(simulation, app, kind="promote", **options)
+
+
+def rollback(simulation, app, **options):
+    """`app`: the code of the previous version."""
+    return rebuild(simulation, app, kind="rollback", **options)
+
+
 def abort(simulation, app):
     return lambda admin: Rebuild(admin, app.topology(), None, simulation.note).abort()
 

@@ -66,13 +66,19 @@ def live_with_faults(simulation, app):
 
 
 def rebuild(simulation, app):
-    """A second version with the same steps takes over in the middle of the input."""
+    """A second version with the same steps takes over in the middle of the input.
+
+    For an odd seed it recomputes one store, and keeps those that do not depend on it.
+    """
     pick = simulation.random
     done_count = pick.randint(0, len(app.inputs))
     backlog(simulation, app, done_count)
     simulation.settle()
     new = RandomApp(app.seed, promises=app.promises, version=2).app
-    command = simulation.command(commands.rebuild(simulation, new, workers=pick.randint(1, 2)))
+    stores = [node.name for _, node in new.topology().stores()]
+    tables = stores[app.seed // 2 % len(stores) :][:1] if stores and app.seed % 2 else ()
+    run = commands.rebuild(simulation, new, workers=pick.randint(1, 2), tables=tables)
+    command = simulation.command(run)
     simulation.run_for(0.3)  # Its plan needs a worker of the live version.
     duration_s = feed(simulation, app.inputs[done_count:])
     if pick.random() < 0.6:

@@ -1,5 +1,6 @@
 """The real reset, rebuild and connector loops, killed at each of their steps."""
 
+from contextlib import suppress
 from itertools import count
 from typing import get_args
 
@@ -10,6 +11,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.transports.memory.machine import Killed, Point
 from tests.streams.simulation import commands
 from tests.streams.simulation.shop import Shop
+from tests.streams.simulation.till import Till
 
 SEEDS = [
     pytest.param(0, marks=pytest.mark.thorough),
@@ -103,7 +105,7 @@ def test_after_a_killed_rebuild_each_result_and_letter_is_written_once(seed, rem
     def story(step):
         with Shop(seed, failing={2}) as shop:
             simulation, new = shop.simulation, shop.version(2)
-            rebuild = commands.rebuild(simulation, new, accepts_failures=True)
+            rebuild = commands.rebuild(simulation, new, accepts_failures=True, keep_ms=0)
             shop.failing[2] |= {3, 4}
             shop.sell(6)
             shop.settle(2)
@@ -117,12 +119,14 @@ def test_after_a_killed_rebuild_each_result_and_letter_is_written_once(seed, rem
                 assert shop.own_topics() == {"shop"}
                 shop.check_totals("shop", without={2})
             else:
-                if versions.live == 1 or versions.replaced:
+                if versions.live == 2:
+                    shop.settle()  # The old version is deleted only after the corrections.
+                if versions.live == 1 or versions.previous:
                     shop.run(rebuild)
                 shop.settle()
                 assert shop.own_topics() == {"shop.v2"}
                 assert sorted(one.value for one in shop.open_letters("shop.v2")) == [b"3", b"4"]
-                shop.check_totals("shop.v2", without={2, 3, 4})
+                assert dict(shop.totals.rows) == shop.check_totals("shop.v2", without={2, 3, 4})
             shop.check_ledger(without={2})
             return has_died
 
@@ -148,3 +152,28 @@ def test_a_rebuild_that_is_killed_while_it_gives_up_can_be_aborted(seed):
             return caught.type is Killed
 
     assert step_count(story) >= 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["rebuild", "rollback"])
+@pytest.mark.parametrize("seed", range(4))
+def test_a_killed_switch_keeps_the_other_tables_and_corrects_the_outputs(seed, kind):
+    def story(step):
+        with Till(seed) as till:
+            till.sell(1, 2, 3)
+            version, options = 2, {"tables": ["spent"]}
+            if kind == "rollback":
+                till.switch(2, **options)
+                till.sell(4)
+                version, options = 1, {"kind": kind}
+            with suppress(Killed):
+                till.switch(version, dies_after=step, **options)
+                return False
+            if till.versions.live != version:
+                till.switch(version, **options)
+            till.sell(5)
+            till.simulation.settle(3)
+            till.check(version)
+            return True
+
+    assert step_count(story) >= 8

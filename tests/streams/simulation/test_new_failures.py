@@ -6,7 +6,6 @@ from dataclasses import dataclass
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.topology.names import failure_topic
@@ -59,6 +58,7 @@ def test_an_accepted_failure_can_be_replayed_and_is_new_if_it_then_fails_again()
         shop.letters.replay(shop.open_letters("shop.v2"), 30)
         shop.settle()
         shop.check_totals("shop.v2")
+        shop.check_ledger()
         with pytest.raises(StateError, match="1 in checked"):
             rebuild(shop.simulation, shop.version(3))
 
@@ -115,9 +115,11 @@ def test_an_earlier_failure_is_recognized_wherever_it_is(place, on_error):
 
         elif place in ("table", "window"):
             options = {"window": fl.tumbling(1_000)} if place == "window" else {}
-            app.stream(source.count(name="counts", **options))(fail)
+            app.stream(source.count(name="counts", **options))(fail).by(str, name="again").count(
+                name="n"
+            )
         else:
-            app.stream(source, name=f"step{version}")(fail)
+            app.stream(source, name=f"step{version}")(fail).count(name="n")
         if place == "other branch":
             source.filter(bool, name=f"step{3 - version}").to("out")
         return app
@@ -129,35 +131,3 @@ def test_an_earlier_failure_is_recognized_wherever_it_is(place, on_error):
         else:
             rebuild(simulation, failing(2))
             assert simulation.cluster.read(failure_topic("shop.v2"))
-
-
-def test_a_rebuild_waits_for_the_letters_that_owe_commands():
-    def bank(version):
-        app = fl.App("shop", version=version, on_error=fl.dlq())
-        sums = app.aggregate("sums", state=int)
-
-        @sums.command
-        def add(total: int, command: Order) -> TaxedOrder:
-            return TaxedOrder(command.cents, 0)
-
-        @sums.event
-        def added(total: int, event: TaxedOrder) -> int:
-            return total + event.cents
-
-        @app.stream(app.topic("orders", value=Order))
-        def send(order: Order, ctx: fl.Ctx) -> None:
-            ctx.execute(sums, ctx.key, order)
-
-        @app.stream(sums.events)
-        def manager(event: TaxedOrder, ctx: fl.Ctx, state: fl.State[int]) -> None:
-            ctx.execute(sums, "other", Order(fail(event)))
-
-        return app
-
-    with having_read(bank(1), "orders", b'{"cents":1}') as simulation:
-        with pytest.raises(StateError, match="manager failed on events that may lead to commands"):
-            rebuild(simulation, bank(2))
-        letters = AppLetters(simulation.admin, "shop", None)
-        letters.ask(letters.read(), "dropped")
-        rebuild(simulation, bank(2))
-        assert len(simulation.cluster.read(failure_topic("shop.v2"))) == 10

@@ -76,6 +76,11 @@ class Connectors:
             if loop.failure is not None:
                 raise loop.failure
 
+    def set_hurry(self, *, is_handing_over: bool) -> None:
+        """See `Turn.hurry`."""
+        for loop in self._loops:
+            (loop.hurry.set if is_handing_over else loop.hurry.clear)()
+
     def statuses(self) -> list[ConnectorStatus]:
         """Copies; for any thread."""
         return [msgspec.structs.replace(loop.status) for loop in self._loops]
@@ -96,6 +101,7 @@ class _ConnectorLoop:
         self.status = _new_status(connector)
         self.failure: FlowlogError | None = None
         self.endpoint = Endpoint(connector.info if isinstance(connector, DeclaredSource) else None)
+        self.hurry = threading.Event()
         self._connector = connector
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
 
@@ -107,7 +113,9 @@ class _ConnectorLoop:
                 try:
                     if seat is None and (terms := self._terms(admin, client_id)):
                         seat = Seat(transport.open_input(terms, stop))
-                    yield from self._take_turn(Turn(transport, admin, seat, stop))
+                    turn = Turn(transport, admin, seat, stop)
+                    turn.hurry = self.hurry
+                    yield from self._take_turn(turn)
                 except Exception as error:
                     self._note_error(error, transport.clock.monotonic_s())
                     yield RETRY_PAUSE_S.first if seat is None else 0.0

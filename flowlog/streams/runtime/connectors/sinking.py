@@ -157,7 +157,12 @@ class _SinkFeeder:
             is_full = sum(one.size_bytes for one in self._waiting.values()) > WAITING_BYTES_MAX
             for partition, one in list(self._waiting.items()):
                 is_due = now_s - one.since_s >= info.batch_s or turn.stop.is_set()
-                if is_full or is_due or len(one.messages) >= info.batch_records:
+                if (
+                    is_full
+                    or is_due
+                    or turn.hurry.is_set()
+                    or len(one.messages) >= info.batch_records
+                ):
                     self._write(partition, self._waiting.pop(partition).messages)
             self._note_ends()
             self._commit()

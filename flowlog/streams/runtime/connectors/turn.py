@@ -44,6 +44,8 @@ class Turn:
         self.transport, self.admin, self.clock = transport, admin, transport.clock
         self.seat = seat
         self.stop = stop
+        self.hurry = threading.Event()
+        """Set while the version hands over: a sink then writes its batches at once."""
         self._rebalance_count = seat.rebalance_count if seat else 0
 
     @property

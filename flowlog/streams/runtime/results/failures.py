@@ -31,7 +31,7 @@ from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.stored.failures import skip_note
+from flowlog.streams.stored.failures import DeferredError, skip_note
 from flowlog.streams.topology.names import dlq_topic, failure_topic
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given
@@ -95,6 +95,8 @@ class Failures:
         policy = self.policy_of(step)
         if (replay := self._replay) and replay[0] is step and replay[1] is message:
             policy = policy if isinstance(policy, Dlq) else replay[2]
+        if isinstance(error, DeferredError) and not isinstance(policy, Dlq):
+            policy = SKIP
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError | RegistryError) and not goes_on:
             raise error

@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from flowlog.streams.dead_letters import StepInput
+from flowlog.streams.dead_letters import LetterMessage, StepInput
 from flowlog.streams.operators.command_records import is_event, is_replayed
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
@@ -52,6 +52,9 @@ class StepInputs:
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
         kept = replace(kept, era=getattr(message, "era", 0))
+        if type(message) is LetterMessage and (first := message.letter.input):
+            topic = first.topic  # Its record may be from a topic of another version.
+            kept = replace(kept, topic=topic, counted=first.counted, has_results=first.has_results)
         if step is not None and _follows_aggregate(step) and is_event(message):
             if skips_old_events(step):
                 kept = replace(kept, outlives_reset=True)

@@ -37,6 +37,7 @@ class OperatorStages:
         self._pipeline = pipeline
         self._follow = follow
         self._drops = drops
+        self._off = around.topology.off
         self._delays_ms: dict[Node, int | None] = {
             stage.node: stage.delay_ms for stage in pipeline.sub_topology.stages
         }
@@ -73,6 +74,7 @@ class OperatorStages:
                 counts=self._pipeline.tally.steps[node.name],
                 drops=self._drops,
                 old_records=self._pipeline.old_records,
+                is_off=node in self._off,
             )
         return self._built[node]
 

@@ -113,7 +113,7 @@ class Pipeline:
         for source in self.sub_topology.sources:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
-        for node in self._stages:
+        for node in self._stages.keys() - self._around.topology.off:
             if isinstance(node, FrameNode) and self.writer.traces is None:
                 self._bind_frames(node, time_arguments)
 
@@ -223,6 +223,8 @@ class Pipeline:
 
     def is_holding(self, node: Node) -> bool:
         """Whether a step holds results back until time advances."""
+        if node in self._around.topology.off:
+            return True  # It may, so its readers must not get ahead of those of the live version.
         stages = (self._stages.get(one) for one in (node, node.schedule) if one is not None)
         return any(isinstance(one, OperatorStage) and one.operator.is_holding() for one in stages)
 

@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any, Protocol
 
 from flowlog.streams.operators.late_warning import PARTLY_LATE, LateWarning
+from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
@@ -58,10 +59,11 @@ class OperatorStage:
         counts: Counter[Outcome],
         drops: Drops,
         old_records: OldRecords,
+        is_off: bool,
     ) -> None:
-        """`late` has one function for each side."""
+        """`late` has one function for each side. A step that `is_off` leaves its store alone."""
         self.node = node
-        self.operator = node.build(context)
+        self.operator = Operator() if is_off else node.build(context)
         self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
         self.now_ms = context.now_ms
         self.held_ms: int | None = None

@@ -35,7 +35,7 @@ class TaskCalls:
         pool: CallPool,
         pulse: Pulse,
     ) -> None:
-        self.stages = [stage for stage in stages if stage.may_suspend]
+        self.stages = [one for one in stages if one.may_suspend and one.node not in topology.off]
         """The steps that use the pool."""
         by_node: dict[Node, AsyncStage] = {stage.node: stage for stage in self.stages}
         found = {

@@ -27,7 +27,7 @@ from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.deletes import DELETE_HEADER
 from flowlog.streams.topology.names import name_and_version, replay_topic
 from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.replay import gets_source_value, replay_segment, routes
+from flowlog.streams.topology.replay import gets_source_value, replay_segment, routes, steps_done
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.switched_off import PartialFuser
 from flowlog.streams.topology.topology import Source, Topology
@@ -125,6 +125,15 @@ class Replayer:
         done = steps_left_out(self._topology, step, only=given.only, filled=filled)
         if step in done:
             raise _ObstacleError(f"{step.name} no longer leads to {', '.join(given.only)}")
+        rebuilt = steps_done(self._topology, step, given.counted, given.has_results)
+        if rebuilt is None:
+            raise _ObstacleError(
+                "an earlier version has written its results, and a replay would write them again."
+                " A rebuild adds the record to the tables"
+            )
+        done |= rebuilt
+        if step in done:
+            return "a rebuild has processed the record, and nothing was left to do"
         if step is source.node:
             fuser = PartialFuser(f"replay of {step.name}", self._topology, self._sub_topology, done)
             run = self._bound(

@@ -17,6 +17,7 @@ from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
+from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.steps.old_records import take_eras
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
@@ -144,7 +145,9 @@ class Task:
         return self.pipeline.stream_time_ms
 
     def serves(self, table: str) -> bool:
-        """Whether one of its tables can be queried."""
+        """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
+        if any(node.has_store and node.name == table for node in self._topology.off):
+            raise kept_table_queried(table)
         return (
             self.is_loaded
             and table not in self.backfills.incomplete

@@ -280,8 +280,8 @@ class Node:
         return self.idle_close_ms is not None or self.has_wall_timers
 
     @property
-    def rebuild_warning(self) -> str:
-        """Which of its results a rebuild may write twice or never."""
+    def pending_store(self) -> str:
+        """The store of its timers or sessions, if changed code may make them due at other times."""
         return ""
 
 

@@ -190,13 +190,8 @@ class FoldNode(UserStateNode):
         return not self.parents[0].carries_rows
 
     @property
-    def rebuild_warning(self) -> str:
-        if not (self.emits_on_close and isinstance(self.window, SessionWindow)):
-            return ""
-        return (
-            "has sessions: if other records reach it now, or their keys have changed, those open at"
-            " the switch are written twice or never"
-        )
+    def pending_store(self) -> str:
+        return self.name if self.emits_on_close and isinstance(self.window, SessionWindow) else ""
 
 
 @dataclass(eq=False, kw_only=True)

@@ -165,9 +165,8 @@ class StatefulNode(FunctionNode, UserStateNode):
         return not self.parents[0].carries_rows
 
     @property
-    def rebuild_warning(self) -> str:
-        risk = "if their times have changed, those pending at the switch are written twice or never"
-        return f"has timers: {risk}" if self.timers else ""
+    def pending_store(self) -> str:
+        return "" if self.schedule is None else self.schedule.name
 
 
 def set_ttl(step: Node, ttl: Duration) -> None:

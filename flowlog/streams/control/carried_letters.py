@@ -1,0 +1,109 @@
+"""Decides what a dead letter of one version of an app still owes in the next version. Pure.
+
+See docs/decisions/0112-letters-across-versions.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from msgspec.structs import replace
+
+from flowlog.streams.dead_letters import Letter, StepInput
+from flowlog.streams.stored.failures import record_of
+from flowlog.streams.stored.versions import DeferredRecord
+from flowlog.streams.topology.build_scope import steps_from, steps_off
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.replay import steps_done
+from flowlog.streams.topology.topology import Topology
+
+
+class LetterCarrier:
+    """For the version that is being built."""
+
+    def __init__(self, topology: Topology, live: str, kept: Collection[str]) -> None:
+        self._topology, self._kept = topology, set(kept)
+        self._steps, self._off = all_steps(topology), steps_off(topology, kept)
+        self._topics = {topology.topic_in(live, one): one for one in topology.source_topics()}
+
+    def steps_of(self, letter: Letter) -> list[Node]:
+        """Those that the letter may mean; none if the step was removed or renamed."""
+        given = letter.input
+        return [
+            node
+            for node in self._steps
+            if node.name == letter.step and (given is None or given.role == node.replay_role)
+        ]
+
+    def is_off(self, letter: Letter) -> bool:
+        """Whether the letter's step does not run while the version is being built."""
+        steps = self.steps_of(letter)
+        return bool(steps) and self._off.issuperset(steps)
+
+    def stranded(self, letters: Iterable[Letter]) -> list[Letter]:
+        """Those that the live version could replay and this one cannot, for lack of their step."""
+        has_replays = bool(self._topology.dead_letter_topics)
+        return [
+            one
+            for one in letters
+            if not one.obstacle and not (has_replays and one.input and self.steps_of(one))
+        ]
+
+    def deferred(self, letters: Iterable[Letter]) -> tuple[DeferredRecord, ...]:
+        """The records that the build must leave to a replay, or their results would be lost."""
+        found = set()
+        for one in letters:
+            if one.input and not self.can_replay(one, self.carried(one, None, {})):
+                found.add(DeferredRecord(one.step, one.input.role, record_of(one)))
+        return tuple(sorted(found))
+
+    def carried(
+        self, letter: Letter, failure: Letter | None, counts: Mapping[str, int]
+    ) -> StepInput:
+        """The letter's input in this version.
+
+        Args:
+            failure: of the same record in this version, if it has failed again.
+            counts: the partition counts of both versions' topics.
+        """
+        old = letter.input
+        assert old is not None, "a letter of an early release cannot be carried"
+        lacking = self._stores_from(failure) - _counted(failure) if failure else set()
+        counted = (self._stores_from(letter) - self._kept - lacking) | (
+            _counted(letter) & self._kept
+        )
+        topic = self._topics.get(old.topic, old.topic)
+        new = replace(old, app=self._topology.app, topic=topic, counted=tuple(sorted(counted)))
+        if old.obstacle:
+            return new
+        if counted and letter.origin is None:
+            return replace(new, obstacle=f"{new.app} has computed this result itself")
+        again = failure.input if failure and failure.step == letter.step else None
+        if again and again.role == old.role and not again.obstacle:  # Earlier steps may differ now.
+            new = replace(new, topic=again.topic, partition=again.partition)
+            return replace(new, key=again.key, value=again.value, time_ms=again.time_ms)
+        if counts.get(old.topic) != counts.get(topic):
+            return replace(new, obstacle=f"{topic} has other partitions than {old.topic}")
+        return new
+
+    def accepted(self, failure: Letter) -> StepInput | None:
+        """The input for the letter of a new failure. The live version has written its results."""
+        counted = tuple(sorted(_counted(failure) | (self._stores_from(failure) & self._kept)))
+        return failure.input and replace(failure.input, counted=counted, has_results=True)
+
+    def can_replay(self, letter: Letter, given: StepInput) -> bool:
+        """False if the letter owes results that a replay cannot write without counting it twice."""
+        if given.obstacle or given.has_results or not self._topology.dead_letter_topics:
+            return True
+        steps = [one for one in self.steps_of(letter) if one.takes_replays or one.decodes_stream]
+        return all(
+            steps_done(self._topology, one, given.counted, False) is not None for one in steps
+        )
+
+    def _stores_from(self, letter: Letter) -> set[str]:
+        return {node.name for node in steps_from(*self.steps_of(letter)) if node.has_store}
+
+
+def _counted(letter: Letter) -> set[str]:
+    return set(letter.input.counted if letter.input else ())

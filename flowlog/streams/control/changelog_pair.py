@@ -1,0 +1,80 @@
+"""Compares the rows of two changelogs. The rows are in a temporary file, so memory stays bounded."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.streams.ports import Admin
+
+_DIFFER: Final = "old IS NOT new OR (old IS NOT NULL AND old_ms IS NOT new_ms)"
+
+
+class RowPair(NamedTuple):
+    """A key's stored values; None where it has no row."""
+
+    key: bytes
+    partition: int
+    old: bytes | None
+    new: bytes | None
+    old_ms: int | None
+
+
+class ChangelogPair:
+    """The latest rows of a store in two versions, as far as it has read. A missing topic is empty."""
+
+    def __init__(self, admin: Admin, old: str, new: str, *, by_partition: bool = False) -> None:
+        """`by_partition`: equal keys in different partitions are different rows."""
+        self.old, self.new = old, new
+        self.offsets: dict[Partition, int] = {}
+        self._admin, self._by_partition = admin, by_partition
+        self._rows = sqlite3.connect("")
+        self._rows.executescript(
+            "PRAGMA journal_mode = OFF;"
+            "CREATE TABLE rows (key, part, old, new, old_ms, new_ms, PRIMARY KEY (key, part));"
+            f"CREATE INDEX differing ON rows (key) WHERE {_DIFFER}"
+        )
+
+    def close(self) -> None:
+        self._rows.close()
+
+    def read(self, ends: Mapping[Partition, int] | None = None) -> None:
+        """Go on reading up to these offsets; by default up to the high watermarks."""
+        if ends is None:
+            ends = self._admin.end_offsets(self._admin.partitions([self.old, self.new]))
+        for side, topic in ("old", self.old), ("new", self.new):
+            ranges = {
+                part: OffsetRange(self.offsets.get(part, 0), end)
+                for part, end in ends.items()
+                if part.topic == topic
+            }
+            self._rows.executemany(
+                f"INSERT INTO rows (key, part, {side}, {side}_ms) VALUES (?, ?, ?, ?)"
+                f" ON CONFLICT (key, part) DO UPDATE"
+                f" SET {side} = excluded.{side}, {side}_ms = excluded.{side}_ms",
+                (
+                    (
+                        one.key(),
+                        one.partition() * self._by_partition,
+                        one.value(),
+                        one.timestamp()[1],
+                    )
+                    for one in BoundedReader(self._admin, ranges, on_deleted=skip_deleted)
+                    if one.key() is not None
+                ),
+            )
+            self.offsets |= {part: one.end for part, one in ranges.items()}
+
+    def forget_unread(self, keys: Iterator[bytes], topic: str) -> int:
+        """Leave out those of these keys for which one topic has had no record; return how many."""
+        side = "old" if topic == self.old else "new"
+        statement = f"DELETE FROM rows WHERE key = ? AND {side}_ms IS NULL"
+        return self._rows.executemany(statement, ((key,) for key in keys)).rowcount
+
+    def differences(self) -> Iterator[RowPair]:
+        """The rows whose values or timestamps differ, in the order of their keys."""
+        query = f"SELECT key, part, old, new, old_ms FROM rows WHERE {_DIFFER} ORDER BY key"
+        return map(RowPair._make, self._rows.execute(query))
