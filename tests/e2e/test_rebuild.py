@@ -282,6 +282,6 @@ def test_one_table_is_held_compared_and_promoted(shop: Shop, rolls_back: bool) -
         assert shop.closed() == sorted(shop.counts().items()), "each window once, and complete"
     finally:
         old.close()
-        if promoting is not None:
+        if promoting not in (None, shop._rebuild):  # The shop ends its last command.
             promoting.kill()
             promoting.communicate()

@@ -273,7 +273,7 @@ class VersionGuard:
         self._update_role()
         if self._role.is_live:
             self._expiry.maybe_delete(self._log.versions)
-        elif not self.is_outdated:
+        if self._version == self._log.versions.next:
             self._follow()
         if self._role.is_live and self._role.drain_request:
             self._maybe_resume()
