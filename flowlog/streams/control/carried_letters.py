@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from flowlog.streams.dead_letters import Letter, StepInput
 from flowlog.streams.stored.failures import record_of
-from flowlog.streams.stored.versions import DeferredRecord
+from flowlog.streams.stored.versions import DeferredRecord, MissedRange
 from flowlog.streams.topology.build_scope import steps_from, steps_off
 from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.nodes import Node
@@ -22,7 +22,10 @@ from flowlog.streams.topology.topology import Topology
 class LetterCarrier:
     """For the version that is being built."""
 
-    def __init__(self, topology: Topology, live: str, kept: Collection[str]) -> None:
+    def __init__(
+        self, topology: Topology, live: str, kept: Collection[str], missed: Collection[MissedRange]
+    ) -> None:
+        self._missed = missed
         self._topology, self._kept = topology, set(kept)
         self._steps, self._off = all_steps(topology), steps_off(topology, kept)
         self._topics = {topology.topic_in(live, one): one for one in topology.source_topics()}
@@ -70,6 +73,8 @@ class LetterCarrier:
         old = letter.input
         assert old is not None, "a letter of an early release cannot be carried"
         lacking = self._stores_from(failure) - _counted(failure) if failure else set()
+        if self._is_missed(letter):
+            lacking = self._stores_from(letter)
         counted = (self._stores_from(letter) - self._kept - lacking) | (
             _counted(letter) & self._kept
         )
@@ -99,6 +104,13 @@ class LetterCarrier:
         steps = [one for one in self.steps_of(letter) if one.takes_replays or one.decodes_stream]
         return all(
             steps_done(self._topology, one, given.counted, False) is not None for one in steps
+        )
+
+    def _is_missed(self, letter: Letter) -> bool:
+        at = letter.origin
+        return at is not None and any(
+            (one.topic, one.partition) == at[:2] and one.start <= at[2] < one.end
+            for one in self._missed
         )
 
     def _stores_from(self, letter: Letter) -> set[str]:

@@ -114,7 +114,7 @@ class BuildFailures:
     def __init__(self, admin: Admin, topology: Topology, versions: Versions) -> None:
         self._admin, self._topology = admin, topology
         live = self._live = application_id(name_and_version(topology.app)[0], versions.live)
-        self._carrier = LetterCarrier(topology, live, versions.kept)
+        self._carrier = LetterCarrier(topology, live, versions.kept, versions.missed)
         self._store = AppLetters(admin, live, topology)
         self._letters = self._store.of_version(live)
         self._open = [one for one in self._letters if not one.is_settled]

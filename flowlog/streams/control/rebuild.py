@@ -227,6 +227,7 @@ class Rebuild:
             followed=plan.sources,
             kept=plan.kept,
             deferred=plan.deferred,
+            missed=plan.missed,
         )
         if not self._log.propose(entry):
             raise self._superseded_error()

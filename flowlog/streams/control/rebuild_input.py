@@ -9,6 +9,7 @@ from flowlog.base.text_values import plural
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.versions import MissedRange
 from flowlog.streams.topology.build_scope import steps_off
 from flowlog.streams.topology.nodes import RouterNode
 from flowlog.streams.topology.topology import Topology
@@ -25,6 +26,12 @@ class InputFacts:
     ranges: Mapping[Partition, OffsetRange]
     policies: Mapping[str, str]
     read: Mapping[Partition, int]
+
+    def missed(self, topics: Collection[str]) -> Iterator[MissedRange]:
+        """The deleted offsets of these topics that the version has not read."""
+        for part, held in sorted(self.ranges.items()):
+            if part.topic in topics and (offset := self.read.get(part, 0)) < held.start:
+                yield MissedRange(part.topic, part.number, offset, held.start)
 
     def records_to_read(self, topic: str) -> int:
         """At most: markers of transactions and compacted records count too."""
@@ -56,8 +63,7 @@ def input_gaps(topology: Topology, kept: Collection[str], facts: InputFacts) -> 
     """What the recomputed stores would lack. Compaction takes nothing from a table's topic."""
     for topic in history_topics(topology, kept):
         policy, is_table = facts.policies.get(topic, ""), topic in topology.table_topics()
-        own = [(part, one) for part, one in facts.ranges.items() if part.topic == topic]
-        deleted = sum(max(0, one.start - facts.read.get(part, 0)) for part, one in own)
+        deleted = sum(one.end - one.start for one in facts.missed([topic]))
         if deleted and not (is_table and policy == "compact"):
             yield f"up to {plural(deleted, 'record')} of {topic} expired or got deleted"
         elif "compact" in policy and not is_table and facts.records_to_read(topic):

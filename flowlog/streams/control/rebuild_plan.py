@@ -12,7 +12,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import unfinished_reset
-from flowlog.streams.stored.versions import DeferredRecord, Versions, role_of
+from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
 from flowlog.streams.topology.build_scope import kept_stores, steps_off
 from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.definition import Definition, compare, define, first_migration
@@ -90,7 +90,7 @@ class RebuildPlan:
     topics: of the live version, to be deleted some time after it has been replaced.
     state: the folders of its tables on this machine.
     new_sources: topics that only the new version reads: nothing is written for their older records.
-    kept, deferred: see `Versions`.
+    kept, deferred, missed: see `Versions`.
     reads: by topic, how many records it processes again, at most.
     repeated_calls: the steps that run again and that are async or use a resource.
     """
@@ -107,6 +107,7 @@ class RebuildPlan:
     deferred: tuple[DeferredRecord, ...] = ()
     reads: Mapping[str, int] = field(default_factory=dict)
     repeated_calls: tuple[str, ...] = ()
+    missed: tuple[MissedRange, ...] = ()
 
 
 def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOptions) -> RebuildPlan:
@@ -119,7 +120,9 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
     else:
         kept = (_kept_by_held if options.kind == "promote" else _kept_in_rollback)(topology, facts)
     check_handover(topology, inventory, kept)
-    carrier = LetterCarrier(topology, live, kept)
+    missed = () if options.kind == "rebuild" else versions.missed
+    missed += tuple(facts.input.missed(history_topics(topology, kept)))
+    carrier = LetterCarrier(topology, live, kept, missed)
     stranded = carrier.stranded(facts.letters)
     refuse_unsent_commands(app, stranded, "rebuild")
     deferred = versions.deferred if options.kind == "promote" else carrier.deferred(facts.letters)
@@ -160,6 +163,7 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
         deferred,
         {topic: facts.input.records_to_read(topic) for topic in history_topics(topology, kept)},
         repeated_calls(topology, kept),
+        missed,
     )
 
 

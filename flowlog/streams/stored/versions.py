@@ -30,6 +30,15 @@ class DeferredRecord(NamedTuple):
     record: str
 
 
+class MissedRange(NamedTuple):
+    """Offsets that were deleted before the next version could read them."""
+
+    topic: str
+    partition: int
+    start: int
+    end: int
+
+
 class FailedStep(msgspec.Struct, frozen=True):
     """How many records newly fail in a step, and the first one's kind of error."""
 
@@ -83,6 +92,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     followed: the topics that both read; in these, the next version never passes the live one.
     kept: the stores of the next version that are copied from the live one, and not recomputed.
     deferred: the records that the next version leaves to replays.
+    missed: the input that it lacks, which the user has accepted.
     cut: where `rebuild --hold` has compared the versions.
     replaced: the previous version, until the command has done its work after the switch; then 0.
     leftover: that version's topics. Earlier releases have no `previous`, and delete these.
@@ -100,6 +110,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     last_ticks: dict[str, int] = msgspec.field(default_factory=dict)
     kept: tuple[str, ...] = ()
     deferred: tuple[DeferredRecord, ...] = ()
+    missed: tuple[MissedRange, ...] = ()
     cut: HeldCut | None = None
     previous: PreviousVersion | None = None
 
@@ -124,7 +135,15 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     def settled(self, **changes: Any) -> Versions:
         """The entry after which nothing is being built."""
         return self.then(
-            next=0, step="", rebuild="", followed=(), kept=(), deferred=(), cut=None, **changes
+            next=0,
+            step="",
+            rebuild="",
+            followed=(),
+            kept=(),
+            deferred=(),
+            missed=(),
+            cut=None,
+            **changes,
         )
 
 

@@ -47,6 +47,7 @@ def test_a_rebuild_corrects_the_outputs_and_repeats_only_the_calls_that_its_plan
 
 def test_missing_input_refuses_a_rebuild_before_anything_changes():
     with Till() as till:
+        till.failing[1] = {3}
         till.sell(3, 6, 9)
         cluster = till.simulation.cluster
         before, cluster.settings["orders"] = set(cluster.topics), {"cleanup.policy": "compact"}
@@ -58,6 +59,8 @@ def test_missing_input_refuses_a_rebuild_before_anything_changes():
         assert set(cluster.topics) == before
         till.switch(2, accepts_missing_input=True)
         assert till.rows("spent") == {b"c0": 18}
+        till.replay()
+        assert till.rows("spent") == {b"c0": 24}, "the letter still has its expired record"
 
 
 def test_a_held_version_is_compared_at_equal_offsets_and_then_promoted():
