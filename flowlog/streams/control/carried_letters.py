@@ -10,7 +10,9 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec.structs import replace
 
 from flowlog.streams.dead_letters import Letter, StepInput
+from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.failures import record_of
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange
 from flowlog.streams.topology.build_scope import steps_from, steps_off
 from flowlog.streams.topology.compile import all_steps
@@ -52,6 +54,30 @@ class LetterCarrier:
             for one in letters
             if not one.obstacle and not (has_replays and one.input and self.steps_of(one))
         ]
+
+    def refuse_backfilled(self, letters: Iterable[Letter], live: Iterable[TaskPosition]) -> None:
+        """Raises StateError for a letter whose replay needs to know the live version's backfills."""
+        topology = self._topology
+        recomputed = {node.name for _, node in topology.stores()} - self._kept
+        read = {
+            x.topic.name
+            for sub in topology.sub_topologies
+            for x in sub.sources
+            if x.node not in self._off
+        }
+        recomputed |= {old for old, new in self._topics.items() if new in read}
+        filled = {x for one in live for x in one.backfilled if not recomputed.issuperset(x.targets)}
+        for letter in (one for one in letters if not one.obstacle):
+            topic, number, offset = letter.origin or ("", 0, 0)
+            if (letter.input and letter.input.only) or any(
+                (x.topic, x.partition) == (topic, number) and x.offset <= offset < x.end_offset
+                for x in filled
+            ):
+                raise switch_blocked(
+                    f"a backfill has read the record of dead letter {letter.id}, of {letter.step}:"
+                    " after the switch, its replay could count the record twice",
+                    "first have a worker replay the letters, or drop them",
+                )
 
     def deferred(self, letters: Iterable[Letter]) -> tuple[DeferredRecord, ...]:
         """The records that the build must leave to a replay, or their results would be lost."""

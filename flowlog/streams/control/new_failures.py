@@ -155,6 +155,7 @@ class BuildFailures:
 
     def refuse_lost_results(self) -> None:
         """Raises StateError if an open letter could not write its results after the switch."""
+        self._carrier.refuse_backfilled(self._open, self._admin.positions(self._live).values())
         refuse_unsent_commands(self._live, self._carrier.stranded(self._open), "rebuild")
         for one in self._open:
             if one.input and not self._carrier.can_replay(one, self._carried[one.identity]):

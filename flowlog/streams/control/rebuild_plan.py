@@ -123,6 +123,7 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
     missed = () if options.kind == "rebuild" else versions.missed
     missed += tuple(facts.input.missed(history_topics(topology, kept)))
     carrier = LetterCarrier(topology, live, kept, missed)
+    carrier.refuse_backfilled(facts.letters, inventory.positions.values())
     stranded = carrier.stranded(facts.letters)
     refuse_unsent_commands(app, stranded, "rebuild")
     deferred = versions.deferred if options.kind == "promote" else carrier.deferred(facts.letters)

@@ -119,3 +119,25 @@ def test_a_step_whose_letters_owe_commands_cannot_be_renamed():
         till.sell(2)
         with pytest.raises(StateError, match="manager1 failed on events that may lead to commands"):
             till.switch(2)
+
+
+def test_a_letter_whose_record_was_backfilled_into_a_kept_table_blocks_the_rebuild():
+    added = []
+
+    def more(app, orders):
+        for name in added:
+            orders.count(name=name, backfill=True)
+
+    with Till(more=more) as till:
+        till.failing[1] = {1}
+        till.sell(1)
+        added.append("later")
+        till.simulation.stop_workers()
+        till.simulation.add_version(till.version(1))
+        till.simulation.start_workers(1)
+        till.sell(2)
+        with pytest.raises(StateError, match="a backfill has read the record"):
+            till.switch(2, tables=["spent"])
+        till.switch(2)
+        till.replay()
+        till.check(2)
