@@ -11,7 +11,6 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import MissedRange
 from flowlog.streams.topology.build_scope import steps_off
-from flowlog.streams.topology.nodes import RouterNode
 from flowlog.streams.topology.topology import Topology
 
 
@@ -54,7 +53,7 @@ def history_topics(topology: Topology, kept: Collection[str]) -> list[str]:
     """The topics whose old records the recomputed stores need. An aggregate needs only its events."""
     off = steps_off(topology, kept)
     roots = {one.node for sub in topology.sub_topologies for one in sub.sources}
-    read = {one.topic.name for one in roots if one not in off and not isinstance(one, RouterNode)}
+    read = {one.topic.name for one in roots if one not in off and not one.is_router}
     read -= {topic for one in topology.aggregate_topics() for topic in (one.commands, one.outcomes)}
     return sorted(read - topology.own_topics())
 

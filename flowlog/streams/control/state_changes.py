@@ -11,7 +11,7 @@ from flowlog.streams.refusals import unfinished_walk, unknown_migration
 from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
 from flowlog.streams.topology.definition import Definition, define
-from flowlog.streams.topology.nodes import HistoryNode, Node, StoreNode
+from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.row_paths import (
     backfilled_steps,
     following_tables,
@@ -100,7 +100,7 @@ def _holders_of_old_rows(
         message = f"{table.name} cannot be migrated: {reason}"
         return StateError(message, code="CANNOT_MIGRATE", hint=hint)
 
-    histories = {node.table for _, node in topology.stores() if isinstance(node, HistoryNode)}
+    histories = {node.served_step for _, node in topology.stores() if node.keeps_earlier_rows}
     for node in table, *following_tables(table):
         old, new = before.stores.get(node.name), now.stores[node.name]
         if old is None or not node.is_table or old.type_id == new.type_id:

@@ -34,7 +34,7 @@ def routable_inputs(sub_topology: SubTopology) -> list[str]:
     if sub_topology.pattern or any(node.is_clock or node.replays for node in sub_topology.stores):
         return []
     direct = (one for one in sub_topology.sources if not one.is_repartition)
-    return [one.topic.name for one in direct if not isinstance(one.node, RouterNode)]
+    return [one.topic.name for one in direct if not one.node.is_router]
 
 
 def with_placement(topology: Topology, placement: Placement) -> Topology:

@@ -35,7 +35,7 @@ def graph_of(topology: Topology) -> Graph:
                 continue
             edges.update(dict.fromkeys(_edges(topology.app, sub, node)))
             if not (node.decodes_stream or node.is_by):
-                places = node.concurrency if isinstance(node, MapNode) and node.buffers else 0
+                places = node.concurrency if node.buffers else 0
                 step = GraphStep(_id_of(node), node.name, node.kind, sub.number, places)
                 steps.setdefault(node.name, step)
     tables = (

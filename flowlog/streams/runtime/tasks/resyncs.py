@@ -19,7 +19,6 @@ from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor
 from flowlog.streams.stored.resyncs import Resync, RowLayout
-from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, START_BYTES, SUFFIX_BYTES
 
@@ -47,8 +46,8 @@ class TaskResync:
         """`scratch`: an empty store for the earlier table, if the request has one."""
         self._task, self.request, self._scratch = task, request, scratch
         stage = next(one for one in task.sub_topology.stages if one.node.name == request.table)
-        assert isinstance(stage.node, StoreNode), request.table
-        self._node, self._store = stage.node, task.stores[request.table]
+        self._node = next(one for one in task.sub_topology.stores if one is stage.node)
+        self._store = task.stores[request.table]
         topics = set(output_topics(self._node))
         topics.intersection_update(request.topics or topics)
         sinks = [one for one in self._node.children if one.written_topic and one.name in topics]

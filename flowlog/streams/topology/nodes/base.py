@@ -107,6 +107,16 @@ class Node:
         return False
 
     @property
+    def concurrency(self) -> int:
+        """How many of its calls may be in flight; 0 if the task makes them itself."""
+        return 0
+
+    @property
+    def is_router(self) -> bool:
+        """Whether it only copies an input to a routed topic; see `routing`."""
+        return False
+
+    @property
     def reads_values(self) -> bool:
         """Whether it needs its values decoded."""
         return True
@@ -409,6 +419,11 @@ class StoreNode(OperatorNode):
     def served_step(self) -> Node:
         """The step whose state it holds. A key that is erased there is erased here."""
         return self
+
+    @property
+    def keeps_earlier_rows(self) -> bool:
+        """Whether it holds the rows that its `served_step` had at earlier times."""
+        return False
 
     def stored_key(self, key: bytes) -> bytes:
         """The store key for a key or a key prefix."""

@@ -310,6 +310,7 @@ class HistoryNode(StoreNode):
     table: StoreNode
 
     is_table = False
+    keeps_earlier_rows = True
 
     @property
     def served_step(self) -> Node:

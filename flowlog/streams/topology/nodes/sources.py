@@ -36,6 +36,8 @@ class SourceNode(Node):
 class RouterNode(SourceNode):
     """Copies a topic's records to the tasks that have their keys; see `routing`."""
 
+    is_router = True
+
 
 @dataclass(eq=False, kw_only=True)
 class GlobalTableNode(Node):
