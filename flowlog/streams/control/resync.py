@@ -67,7 +67,7 @@ def unfinished_partitions(
     admin: Admin, app: str, request: Resync, step: ResyncStep = ResyncStep.DONE
 ) -> list[int]:
     """The partitions of the table whose tasks have not committed this step of a stored request."""
-    positions = _last_positions(admin.positions(app), request.table)
+    positions = last_positions(admin.positions(app), request.table)
     goal = request.number, step
     behind = [n for n, one in positions.items() if (one.resync.number, one.resync.step) < goal]
     parts = admin.partitions([changelog_topic(app, request.table)])
@@ -148,7 +148,7 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
         return None
     has_other_windows = _has_other_windows(node, before, now)
     closes = old is not None and any(fact.startswith(CLOSES_AFTER) for fact in old.wiring)
-    positions = _last_positions(earlier.positions, node.name) if closes else {}
+    positions = last_positions(earlier.positions, node.name) if closes else {}
     is_same = (
         old is not None
         and (old.form, old.columns) == (new.form, new.columns)
@@ -182,7 +182,7 @@ def _layout(table: str, definition: Definition) -> RowLayout:
     return "grid"
 
 
-def _last_positions(
+def last_positions(
     positions: Mapping[TopicPart, TaskPosition], table: str
 ) -> dict[int, TaskPosition]:
     """By partition, the last commit of the task that has the table."""

@@ -36,6 +36,7 @@ from flowlog.streams.topology.topology import (
 
 from .history_checks import late_histories
 from .inventory import Inventory
+from .resync import last_positions
 from .state_changes import event_problems, migrated_tables, row_problems
 
 
@@ -160,6 +161,7 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
         yield renamed
     yield from _deleted(topology, inventory)
     yield from _added(topology, inventory)
+    yield from _returned(topology, inventory)
     yield from _not_backfilled(topology, inventory)
     yield from _backfills_without_end(topology, inventory)
     yield from late_histories(topology, inventory)
@@ -280,6 +282,26 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
                 try_command=f"flowlog app reset {topology.app}",
             )
+
+
+def _returned(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Errors for derived tables that were removed for a while: they have missed changes of rows."""
+    by_id = {one.id: one for one in inventory.definitions}
+    for _, node in topology.stores():
+        if node.backfill or topology.changelog_of(node) not in inventory.partition_counts:
+            continue
+        for table in node.derived_from:
+            ids = [
+                one.definition for one in last_positions(inventory.positions, table.name).values()
+            ]
+            ran = [by_id.get(one) if isinstance(one, str) else None for one in ids]
+            if ran and all(one is not None and node.name not in one.stores for one in ran):
+                yield StateError(
+                    f"the app has run without {node.name}, so its stored rows no longer match table {table.name}",
+                    code="TABLE_ADDED",
+                    hint="raise the app's version= and run flowlog app rebuild",
+                )
+                break
 
 
 def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
