@@ -224,11 +224,12 @@ def reset_command(
         " delete a topic that must match its table"
     )
     for note in connector_notes(name, topology, inventory.partition_counts):
-        chosen.note(note)
+        chosen.note(note.replace(" APP", f" {app}") if topology else note)
     if dry_run:
         return
     if not yes:
-        confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
+        in_sinks = " and their rows in sinks" if plan.cleared else ""
+        confirm(name, f"resetting {name} deletes its tables{in_sinks}, which are then recomputed")
         plan = plan_reset(survey(), own_topics)  # A worker may have run meanwhile.
     try:
         if count := apply_reset(admin, plan):
@@ -368,6 +369,7 @@ def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
     for topic in plan.topics:
         kind = "cron" if topic.endswith(CRON_SUFFIX) else kind_of(plan.app, topic)
         rows.append(("delete", kind or "topic", topic))
+    rows += [("clear", "sink", one.name) for one in plan.cleared]
     moved = {part.topic for part in plan.offsets}
     begins = dict.fromkeys(moved, position) | dict.fromkeys(plan.skipped, "end")
     rows += [(f"read from {begins.get(topic, 'start')}", "source", topic) for topic in plan.sources]

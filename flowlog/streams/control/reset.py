@@ -20,6 +20,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.positions import NOTHING_READ
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import (
     CRON_SUFFIX,
     ROUTED_SUFFIX,
@@ -30,14 +31,16 @@ from flowlog.streams.topology.names import (
 )
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import with_placement
+from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
 from .connector_log import note_repeated_results
 from .inventory import Inventory, kind_of, state_folders, take_inventory
 from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
-from .logs import VersionLog
+from .logs import VersionLog, read_definitions
 from .placement_log import PlacementEntry, PlacementLog
 from .reset_lock import Attempt, ResetLock, read_attempts
+from .reset_sinks import ClearedSink, clear_sink, sinks_to_clear
 from .state_changes import event_problems
 
 OwnTopics = Literal["skip", "reread"] | None
@@ -53,6 +56,7 @@ class ResetFacts:
     begins: where `begin` is in these partitions; empty for the start.
     live: the inventory of the live version, if the code has another version.
     placement: the one that the app has now.
+    definitions: its definition log, which the inventory has only with the code.
     """
 
     inventory: Inventory
@@ -66,6 +70,7 @@ class ResetFacts:
     state: tuple[Path, ...]
     live: Inventory | None
     placement: Placement = field(default_factory=Placement)
+    definitions: Sequence[Definition] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +85,7 @@ class ResetPlan:
     rewritten: the sources whose records the app writes again.
     skipped: those of them that are read from their end.
     placement: the app's new one; None if it stays.
+    cleared: the sinks of tables, which get a delete for each row.
     """
 
     app: str
@@ -92,6 +98,7 @@ class ResetPlan:
     skipped: tuple[str, ...] = ()
     topology: Topology | None = None
     placement: Placement | None = None
+    cleared: tuple[ClearedSink, ...] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -126,6 +133,7 @@ def survey_reset(
     letters = open_letters(admin, app, topology) if has_commands else ()
     members, state = admin.members(app), state_folders(state_dir, app)
     other = None if live == app else take_inventory(admin, live)
+    has_sinks = any(topic.endswith("-sink") for topic in inventory.partition_counts)
     return ResetFacts(
         inventory,
         topology,
@@ -138,6 +146,7 @@ def survey_reset(
         state,
         other,
         placement,
+        inventory.definitions or (read_definitions(admin, app) if has_sinks else ()),
     )
 
 
@@ -182,6 +191,7 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
         tuple(skipped),
         topology,
         _next_placement(facts),
+        tuple(sinks_to_clear(inventory, facts.definitions, topology)),
     )
 
 
@@ -225,14 +235,15 @@ def connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) 
         prefix = f"{name_and_version(app)[0]}-"
         if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
             yield "sources keep their positions; sinks of steps and tables get all results again, except those of an aggregate's events"
+            yield "warning: afterwards run flowlog sink resync APP NAME for each of these sinks that the plan does not clear, or it keeps its old rows too"
         return
     for one in topology.connectors:
         if one.kind == "source":
             yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
-        elif one.is_table:
-            yield f"sink {one.name} gets all rows again, and keeps those that are not computed any more, until flowlog sink resync"
+        elif one.table is not None and output_topics(one.table):
+            yield f"sink {one.name} follows its table: its rows are deleted, and written again as they are recomputed"
         elif one.repeats_after_reset:
-            yield f"warning: sink {one.name} appends all results again: empty its target first, or run flowlog sink resync afterwards"
+            yield f"warning: sink {one.name} gets all results again, and keeps its old rows too until flowlog sink resync APP {one.name}"
         elif one.owns_topic:
             yield f"sink {one.name} gets no earlier events again: keep its target, or refill it with flowlog sink resync"
 
@@ -323,6 +334,11 @@ def apply_reset(admin: Admin, plan: ResetPlan) -> int:
                 log = PlacementLog(admin, plan.app)
                 log.prepare()
                 log.append(PlacementEntry(plan.placement))
+        for producer in plan.producers if plan.cleared else ():  # It may hold up the changelogs.
+            lock.keep()
+            admin.end_transaction_of(producer)
+        for sink in plan.cleared:
+            clear_sink(admin, plan.app, sink, lock.keep)
         left = set(plan.topics).intersection(admin.partition_counts())
         delete_resources(
             admin, plan.app, topics=left, producers=plan.producers, before_step=lock.keep

@@ -16,7 +16,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.streams.operators.foreign_key_join import result_key
 from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import ResyncStep, TaskPosition
 from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
 from flowlog.streams.topology.definition import Definition, StoreDefinition, define
@@ -26,6 +28,7 @@ from flowlog.streams.topology.nodes.folds import CLOSES_AFTER
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.state_forms import window_of_form
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, START_BYTES, SUFFIX_BYTES
 
 from .control_log import ControlLog
 from .inventory import Inventory
@@ -143,8 +146,8 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
     if node.name not in earlier.tables or changelog not in earlier.partition_counts:
         return None
     old, new = before.stores.get(node.name), now.stores[node.name]
-    layout = _layout(node.name, before if old else now)
-    if _KEY_TIMES[layout] != _KEY_TIMES[_layout(node.name, now)]:
+    layout = row_layout(node.name, before if old else now)
+    if _KEY_TIMES[layout] != _KEY_TIMES[row_layout(node.name, now)]:
         return None
     has_other_windows = _has_other_windows(node, before, now)
     closes = old is not None and any(fact.startswith(CLOSES_AFTER) for fact in old.wiring)
@@ -170,7 +173,7 @@ def _has_other_windows(node: StoreNode, before: Definition, now: Definition) -> 
     return window_of_form(before.stores.get(node.name, new).form) != window_of_form(new.form)
 
 
-def _layout(table: str, definition: Definition) -> RowLayout:
+def row_layout(table: str, definition: Definition) -> RowLayout:
     match window_of_form(definition.stores[table].form).partition("(")[0]:
         case "none":
             other = definition.stores.get(f"{table}-subscriptions")
@@ -180,6 +183,22 @@ def _layout(table: str, definition: Definition) -> RowLayout:
         case "sliding":
             return "sliding"
     return "grid"
+
+
+def emitted_key(key: bytes | None, layout: RowLayout) -> bytes | None:
+    """The key in the outputs for one in a changelog; None if the record is no row."""
+    if key is None or key == INPUTS_KEY:
+        return None
+    if layout == "keyed":
+        return key
+    if layout == "foreign key":
+        head = result_key(b"")
+        return key[len(head) :] if key.startswith(head) else None
+    if key[-SUFFIX_BYTES if layout == "grid" else -SPAN_BYTES] >= HIDDEN:
+        return None
+    if layout == "grid":
+        return key[: START_BYTES - SUFFIX_BYTES]
+    return key if layout == "session" else key[:-SPAN_BYTES] + key[-START_BYTES:]
 
 
 def last_positions(

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from flowlog.base.logs import RARELY
 from flowlog.client.bounded import NO_END, BoundedReader
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
@@ -226,7 +227,10 @@ class _SinkFeeder:
                 raise
             except Exception as error:  # A serde or `ts=` may raise anything on invalid input.
                 self._write_rows(partition, rows, messages[begin:at])
-                self._set_aside(partition, message, error)
+                if self._sink.table is not None and message.value() is None:
+                    self._pass_old_delete(partition, message)
+                else:
+                    self._set_aside(partition, message, error)
                 rows, begin = [], at + 1
                 continue
             headers = () if migrate else message.headers() or ()
@@ -251,6 +255,15 @@ class _SinkFeeder:
         half = len(rows) // 2
         self._write_rows(partition, rows[:half], messages[:half])
         self._write_rows(partition, rows[half:], messages[half:])
+
+    def _pass_old_delete(self, partition: int, message: Any) -> None:
+        """A reset has deleted a row whose key has an earlier type."""
+        log.warning(
+            "sink %s cannot delete rows whose keys have an earlier type: run flowlog sink resync",
+            self._sink.name,
+            extra=RARELY,
+        )
+        self._store(partition, [], message)
 
     def _set_aside(self, partition: int, message: Any, error: Exception) -> None:
         if isinstance(error, SupersededRowError):

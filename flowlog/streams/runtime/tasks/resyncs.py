@@ -12,15 +12,14 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.operators.foreign_key_join import result_key, result_of
+from flowlog.streams.control.resync import emitted_key
+from flowlog.streams.operators.foreign_key_join import result_of
 from flowlog.streams.records import Tombstone
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Update, pack_value, unpack_value
 from flowlog.streams.state.store import Change, Store, StorePosition
-from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor
-from flowlog.streams.stored.resyncs import Resync, RowLayout
+from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.topology.row_paths import output_topics
-from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, START_BYTES, SUFFIX_BYTES
 
 from .stored_rows import IsOver, RowScan, StoredRows
 from .task import Task
@@ -69,7 +68,7 @@ class TaskResync:
         changes: list[Change] = []
         for message in messages:
             value, time_ms = message.value(), message.timestamp()[1]
-            if (key := _emitted_key(message.key(), earlier.layout)) is None:
+            if (key := emitted_key(message.key(), earlier.layout)) is None:
                 continue
             if value is not None and earlier.layout == "foreign key":
                 value = result_of(pack_value(time_ms, value))[1]
@@ -129,19 +128,3 @@ class TaskResync:
         before = self._scratch.get(rows.emitted_key(at))
         state = stored[TIMESTAMP_BYTES:] if self._node.folds else self._node.stored_value(stored)[1]
         return before is None or before[TIMESTAMP_BYTES:] != state
-
-
-def _emitted_key(key: bytes | None, layout: RowLayout) -> bytes | None:
-    """The key in the outputs for one in a changelog; None if the record is no row."""
-    if key is None or key == INPUTS_KEY:
-        return None
-    if layout == "keyed":
-        return key
-    if layout == "foreign key":
-        head = result_key(b"")
-        return key[len(head) :] if key.startswith(head) else None
-    if key[-SUFFIX_BYTES if layout == "grid" else -SPAN_BYTES] >= HIDDEN:
-        return None
-    if layout == "grid":
-        return key[: START_BYTES - SUFFIX_BYTES]
-    return key if layout == "session" else key[:-SPAN_BYTES] + key[-START_BYTES:]
