@@ -21,10 +21,12 @@ from flowlog.client.offsets import partitions_of
 from flowlog.client.positions import Anchor, parse_position
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.control.change_plan import advised_findings, problems
+from flowlog.streams.control.change_survey import cluster_problems
 from flowlog.streams.control.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.control.matches import with_current_matches
-from flowlog.streams.control.offset_checks import missing_input, moved_offsets, stranded_records
+from flowlog.streams.control.offset_checks import missing_input
 from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.control.reset import (
     OwnTopics,
@@ -34,7 +36,6 @@ from flowlog.streams.control.reset import (
     plan_reset,
     survey_reset,
 )
-from flowlog.streams.control.start_checks import problems
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
@@ -45,6 +46,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 from . import options
 from .app_diff import diff_command
 from .app_forget import forget_command
+from .app_plan import plan_command
 from .app_rebuild import PLAN_COLUMNS, promote_command, rebuild_command, rollback_command
 from .app_repartition import repartition_command
 from .apps import is_code, load_app
@@ -86,6 +88,7 @@ def command() -> None:
     """Inspect, reset or rebuild an app."""
 
 
+command.add_command(plan_command)
 command.add_command(forget_command)
 command.add_command(rebuild_command)
 command.add_command(diff_command)
@@ -225,6 +228,9 @@ def reset_command(
     )
     for note in connector_notes(name, topology, inventory.partition_counts):
         chosen.note(note.replace(" APP", f" {app}") if topology else note)
+    for one in advised_findings(topology, inventory) if topology else ():
+        if one.recomputes and not one.command.startswith("flowlog app reset"):
+            chosen.note(f"{one.message}. That needs no reset: {one.hint}")
     if dry_run:
         return
     if not yes:
@@ -350,8 +356,7 @@ def problem_rows(
     if inventory.is_resetting:
         found.append(unfinished_reset(inventory.app, inventory.moving_to))
     elif topology is not None:
-        found += [*problems(topology, inventory), *moved_offsets(admin, topology, inventory)]
-        found += stranded_records(admin, topology, inventory)
+        found += [*problems(topology, inventory), *cluster_problems(admin, topology, inventory)]
     return [
         {
             "code": error.code,

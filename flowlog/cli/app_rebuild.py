@@ -20,16 +20,17 @@ from flowlog.base.text_files import data_path
 from flowlog.base.text_values import format_time, plural
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import ConfigError
+from flowlog.streams.control.change_plan import rebuild_parts
+from flowlog.streams.control.change_survey import live_inventory
 from flowlog.streams.control.inventory import kind_of
+from flowlog.streams.control.placement_log import as_placed
+from flowlog.streams.control.planned_parts import PlannedPart
 from flowlog.streams.control.rebuild import Pause, Rebuild
 from flowlog.streams.control.rebuild_plan import RebuildOptions, RebuildPlan
 from flowlog.streams.durations import to_ms, to_text
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.versions import PreviousVersion
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import application_id
-from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.server import parse_http
 
@@ -162,7 +163,9 @@ def _run(
         _finish(chosen, rebuild, yes=yes, dry_run=dry_run)
         return
     plan, wanted = rebuild.plan(), rebuild.options
-    emit(chosen, PLAN_COLUMNS, _plan_rows(plan, topology, wanted))
+    live = live_inventory(admin, plan.app, plan.live)
+    parts = rebuild_parts(as_placed(admin, topology), live, plan.kept)
+    emit(chosen, PLAN_COLUMNS, _plan_rows(plan, parts, wanted))
     for topic, count in plan.reads.items():
         chosen.note(f"version {plan.version} reads up to {plural(count, 'record')} of {topic}")
     if not wanted.holds:
@@ -220,15 +223,15 @@ def _worker(app: Any, state_dir: Path, http: str, interrupt: threading.Event) ->
 
 
 def _plan_rows(
-    plan: RebuildPlan, topology: Topology, wanted: RebuildOptions
+    plan: RebuildPlan, parts: list[PlannedPart], wanted: RebuildOptions
 ) -> list[dict[str, Any]]:
     live, is_new = application_id(plan.app, plan.live), wanted.kind == "rebuild"
     rows = [("build" if is_new else "resume", "version", f"{plan.version} of {plan.app}")]
     rows += [("read from start" if is_new else "read on", "source", topic) for topic in plan.reads]
-    for node in all_steps(topology):
-        if isinstance(node, StoreNode):
-            action = "keep" if node.name in plan.kept else "recompute" if is_new else "update"
-            rows.append((action, "table" if node.is_table else "step", node.name))
+    for one in parts:
+        if one.name not in plan.repeated_calls or one.kind == "table":
+            action = "update" if one.action == "recompute" and not is_new else one.action
+            rows.append((action, one.kind, one.name))
     rows += [("call again", "step", name) for name in plan.repeated_calls]
     if not wanted.holds:
         rows += [("then replace", "version", f"{plan.live} of {plan.app}")]

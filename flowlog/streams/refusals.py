@@ -2,17 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowlog.streams.errors import StateError
 from flowlog.streams.topology.definition import MIGRATED_AWAY
-from flowlog.streams.topology.names import reset_topic
+from flowlog.streams.topology.names import name_and_version, reset_topic
 
-UNDO_OR_REBUILD: Final = (
-    "undo the change to keep the tables; or recompute them, with a new version= and flowlog app"
-    " rebuild, or in place"
-)
+UNDO: Final = "undo the change"
+
+
+def rebuild_command(tables: Iterable[str] = ()) -> str:
+    """The command that recomputes these tables; all if none is given."""
+    return "flowlog app rebuild APP" + "".join(f" --table {name}" for name in sorted(tables))
+
+
+def rebuild_hint(app: str, cheaper: str = "") -> str:
+    """How to get to a rebuild, after a cheaper remedy if there is one. `app`: the live version's id."""
+    return (
+        f"{f'{cheaper}. Or, to' if cheaper else 'to'} recompute: start the previous code if no worker"
+        f" runs, then give the new code version={name_and_version(app)[1] + 1} and run flowlog app rebuild"
+    )
+
+
+def migrate_hint(table: str, change: str, *, can_migrate: bool) -> str:
+    """How to keep rows that do not fit the code. `change`: see `definition.state_change`."""
+    if can_migrate and not change.startswith(("keys", "windows", "values changed from agg")):
+        return f"convert the stored rows with @{table.replace('-', '_')}.migrate, or {UNDO}"
+    return UNDO
 
 
 def unfinished_reset(app: str, moving_to: int = 0) -> StateError:
@@ -73,24 +90,22 @@ def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> Stat
     return StateError(
         f"{table} cannot be backfilled: {reason}",
         code="CANNOT_BACKFILL",
-        hint=f"raise the app's version= and run flowlog app rebuild{afresh}",
+        hint="start the previous code if no worker runs, then raise the new code's version= and run"
+        f" flowlog app rebuild{afresh}",
+        try_command=rebuild_command(),
     )
 
 
-def state_type_changed(app: str, table: str, change: str, *, can_migrate: bool) -> StateError:
+def state_type_changed(app: str, table: str, change: str) -> StateError:
     """`change`: see `definition.state_change`."""
     if change == MIGRATED_AWAY:
         hint = "run the newer code; to go back, add a migration from its type to this one"
         return StateError(f"table {table}: its {change}", code="STATE_TYPE_CHANGED", hint=hint)
-    migrate = f"convert the stored rows with @{table.replace('-', '_')}.migrate; or "
-    is_of_values = can_migrate and not change.startswith(
-        ("keys", "windows", "values changed from agg")
-    )
     return StateError(
         f"table {table}: its {change}, so its stored state does not fit",
         code="STATE_TYPE_CHANGED",
-        hint=(migrate if is_of_values else "") + UNDO_OR_REBUILD,
-        try_command=f"flowlog app reset {app}",
+        hint=rebuild_hint(app, UNDO),
+        try_command=rebuild_command([table]),
     )
 
 

@@ -71,11 +71,15 @@ def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     assert "25" in terminal.run(f"{get} --http {http}")
     assert "ada" in terminal.run(f"{scan} --http {http}")
 
-    topology, describe, rebuild, reset = commands("guide/changing-an-app")
+    plan, topology, describe, reset = commands("guide/changing-an-app")
+    rebuild = commands("guide/rebuilding")[0]
+    assert "run: flowlog worker shop.py" in terminal.run(plan)
     assert "spent" in terminal.run(topology)
     assert "spent" in terminal.run(describe)
     program = terminal.folder / "shop.py"
     program.write_text(program.read_text().replace('App("shop")', 'App("shop", version=2)'))
+    planned = json.loads(terminal.run(f"{plan} -o json; test $? = 6"))
+    assert planned["run"].startswith(rebuild)
     new = terminal.start(f"{rebuild} --yes --http {new_http}", until="version 2 of shop is live")
     assert old.wait(DEADLINE_S), "the old version exits with APP_REPLACED"
     assert "25" in terminal.run(f"{get} --http {new_http}")

@@ -7,9 +7,9 @@ from msgspec import structs
 
 import flowlog as fl
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.change_plan import doubts
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.reset import FROM_START, plan_reset, survey_reset
-from flowlog.streams.control.start_checks import doubts
 from flowlog.streams.control.state_changes import unreadable_history
 from flowlog.streams.runtime.tasks import stored_rows
 from flowlog.streams.state.memory import MemoryStore
@@ -279,7 +279,7 @@ def test_a_backfilled_output_gets_the_existing_rows_once():
         app, spent = spending(Euros)
         spent.to("out", backfill=True).to("later")
         [warning] = warnings(t, app)
-        assert warning.endswith("until they change: later")
+        assert "until they change: later. Hint: give it backfill=True" in warning
         t.deploy(app)
         t.restart()
         assert sorted((one.key, one.value.euros) for one in t.read("out")) == list(ORDERS.items())

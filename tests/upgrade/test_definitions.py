@@ -80,4 +80,5 @@ def test_both_releases_go_on_from_each_others_commits_and_a_changed_app_is_refus
                 clicks.count_in_new_topic(old)
                 old.stop()
         assert "flowlog app reset" not in old.log + new.log
+        assert "flowlog app rebuild" not in new.log
         assert "matches clicks-1, clicks-2, clicks-3, clicks-4\n" in old.log

@@ -18,8 +18,8 @@ from flowlog.client.group_offsets import deleted_notes
 from flowlog.streams.activity.reading import read_app
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
+from flowlog.streams.control.change_plan import advised_findings
 from flowlog.streams.control.inventory import Inventory, take_inventory
-from flowlog.streams.control.start_checks import late_sinks
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -72,9 +72,12 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
         yield check_steps(activity, given)
     if topology is not None:
-        hint, command = "to write all results, reset the app", f"flowlog app reset {given}"
-        for message in late_sinks(topology, inventory):
-            yield Finding("connectors", "warning", message, hint, command)
+        sinks = {one.name for one in topology.connectors if one.kind == "sink"}
+        for one in advised_findings(topology, inventory):
+            if not one.code:
+                check = "connectors" if one.subject in sinks else "state"
+                command = one.command.replace(" APP", f" {given}")
+                yield Finding(check, "warning", one.message, one.hint, command)
     yield from (check_connector(row, given) for row in connectors)
 
 

@@ -17,7 +17,7 @@ from flowlog.client.offsets import (
 )
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import offsets_moved
+from flowlog.streams.refusals import offsets_moved, rebuild_command
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
 
@@ -205,11 +205,11 @@ def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventor
         if has_changed and not admin.members(topology.app):
             log.error(
                 "%s: the app was down for longer than %s keeps deletes (delete.retention.ms), so its"
-                " table may keep rows that were deleted meanwhile. To recompute all tables: flowlog"
-                " app reset %s%s",
+                " table may keep rows that were deleted meanwhile. To recompute it, raise version="
+                " and run: %s%s",
                 topology.app,
                 topic,
-                topology.app,
+                rebuild_command([topic]),
                 admin.settings.option,
             )
 

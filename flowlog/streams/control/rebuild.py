@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
@@ -29,11 +28,12 @@ from flowlog.streams.topology.names import (
 )
 from flowlog.streams.topology.topology import Topology
 
+from .change_survey import live_inventory
 from .connector_checks import check_connectors
 from .handover import ProgressPair, VersionProgress, next_step, progress_of, timed_topics
 from .inventory import state_folders, take_inventory
 from .letters import AppLetters
-from .logs import VersionLog, mark_partly_built, read_definitions
+from .logs import VersionLog, mark_partly_built
 from .new_failures import release_letters
 from .placement_log import as_placed
 from .previous_version import (
@@ -113,9 +113,7 @@ class Rebuild:
         followed, state = self._topics_read_by(live), state_folders(self._state_dir, live)
         self._topology = as_placed(self._admin, self._topology)
         admin, topology = self._admin, self._topology
-        inventory = replace(
-            version_inventory(admin, live), definitions=read_definitions(admin, live)
-        )
+        inventory = live_inventory(admin, self.app, versions.live)
         letters = [
             x for x in AppLetters(admin, live, topology).of_version(live) if not x.is_settled
         ]

@@ -234,14 +234,14 @@ def repeated_calls(topology: Topology, kept: Collection[str]) -> tuple[str, ...]
     )
 
 
-def check_kept(topology: Topology, live: Inventory, kept: Collection[str]) -> None:
-    """Raises StateError, CANNOT_REBUILD, if the live version's rows do not fit a kept store."""
+def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> dict[str, str]:
+    """Those of these stores that cannot take over the live version's rows, each with the reason."""
     old, new = live.definition, define(topology, {})
     changes = compare(old, new)
     unfit = {
         one.store: "its type or its steps have changed"
         for one in changes
-        if one.kind in ("form", "wiring")
+        if one.kind in ("form", "wiring", "row function")
     }
     unfit |= dict.fromkeys(set(kept) - live.tables, "the live version lacks it")
     for name in old.stores.keys() & new.stores.keys():
@@ -262,7 +262,13 @@ def check_kept(topology: Topology, live: Inventory, kept: Collection[str]) -> No
                 changelog_topic(live.app, name)
             ):
                 unfit.setdefault(name, "its number of partitions has changed")
-    if name := min(unfit.keys() & kept, default=""):
+    return {name: reason for name, reason in unfit.items() if name in kept}
+
+
+def check_kept(topology: Topology, live: Inventory, kept: Collection[str]) -> None:
+    """Raises StateError, CANNOT_REBUILD, if the live version's rows do not fit a kept store."""
+    unfit = unfit_stores(topology, live, kept)
+    if name := min(unfit, default=""):
         raise StateError(
             f"{name} cannot keep its state: {unfit[name]}",
             code="CANNOT_REBUILD",

@@ -16,10 +16,10 @@ from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import routable_inputs, with_placement
 from flowlog.streams.topology.topology import SubTopology, Topology
 
+from .change_plan import problems
 from .inventory import Inventory
 from .reset import refuse_running
 from .reset_lock import Attempt, StateMove
-from .start_checks import problems
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,26 +1,31 @@
 """Compares an app's code with the state that its earlier versions left on the cluster.
 
 Without these checks, a worker would silently orphan state, misread it or run without it. They need only
-the `Inventory`, and serve the worker and `flowlog app describe` alike.
+the `Inventory`, and `change_plan` turns their findings into a plan.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from itertools import product
+from typing import Final
 
-from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.refusals import (
-    UNDO_OR_REBUILD,
+    UNDO,
     cannot_backfill,
+    migrate_hint,
+    rebuild_command,
+    rebuild_hint,
     state_type_changed,
     unfinished_reset,
 )
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import steps_moved_ahead
 from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_of
 from flowlog.streams.topology.compile import in_order
-from flowlog.streams.topology.definition import Change, compare, define
+from flowlog.streams.topology.definition import MIGRATED_AWAY, Change, Definition, compare, define
 from flowlog.streams.topology.names import changelog_topic, definition_topic
 from flowlog.streams.topology.nodes import (
     StoreNode,
@@ -33,48 +38,99 @@ from flowlog.streams.topology.topology import (
     Topology,
     internal_partition_counts,
 )
+from flowlog.streams.topology.wiring import KEY_FUNCTION
 
+from .findings import ChangeFinding, needs_recompute
 from .history_checks import late_histories
 from .inventory import Inventory
 from .resync import last_positions
 from .state_changes import event_problems, migrated_tables, row_problems
 
+_BACKFILL: Final = "give it backfill=True before its first start"
 
-def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
-    """Changes that may make a table wrong, but may also be intended."""
+
+def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """The refusals, with the most basic one first, and then the warnings."""
+    if inventory.is_resetting:
+        yield ChangeFinding.of(unfinished_reset(topology.app, inventory.moving_to))
+        return
+    now = define(topology, inventory.topic_ids, inventory.definition)
+    yield from _refusals(topology, inventory)
+    yield from _offset_warnings(topology, inventory)
+    yield from _code_warnings(topology, inventory, now)
+
+
+def _offset_warnings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     moved = {part.topic for part in inventory.foreign_offsets}
     for topic in sorted(moved & topology.stream_topics()):
-        yield f"another program has set the offsets of {topic}, so records may be skipped or repeated"
+        message = (
+            f"another program has set the offsets of {topic}, so records may be skipped or repeated"
+        )
+        yield ChangeFinding(
+            "", message, hint=rebuild_hint(topology.app, "ignore this if you meant it")
+        )
     for node, topic in _backfills_on_foreign_offsets(topology, inventory):
-        yield f"if the backfill of {node.name} was not complete, it lacks records: its position was lost with the offsets of {topic}"
+        message = f"if the backfill of {node.name} was not complete, it lacks records: its position was lost with the offsets of {topic}"
+        yield needs_recompute(node.name, message)
     for topic in resumed_topics(topology, inventory):
-        yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
+        for node in topology.sub_topology_of(topic).stores:
+            message = f"the last version did not write {topic}, so {node.name} lacks the records of that time"
+            yield needs_recompute(node.name, message)
     for name, ahead_ms in sorted(_moved_ahead(topology, inventory).items()):
-        yield f"{name} now shares its time with a topic that is {ahead_ms / 1000:.1f} s ahead: its unread records of that time will be late or expired"
-    now = define(topology, inventory.topic_ids, inventory.definition)
-    if any(inventory.lost_definitions.get(name, now.id) != now.id for name in now.stores):
-        yield f"{definition_topic(topology.app)} lacks the app's last definition, so it is unknown which tables were computed by other functions"
-    changes = list(compare(inventory.definition, now))
-    migrated = migrated_tables(topology, inventory.definition, now)
-    changed = {one.store for one in changes if one.kind == "code"} - migrated
-    yield from _late_outputs(topology, inventory, [x for x in changes if x.store not in migrated])
-    for _, node in topology.stores():
-        if node.name not in changed:
-            continue
-        if node.derived_from:
-            yield f"{node.name} has changed: it will be wrong unless the existing rows give the same results"
-        else:
-            yield f"{node.name} has changed: its existing rows are neither recomputed nor written again"
-    for node, topic in _new_on_consumed_topics(topology, inventory):
-        yield f"{node.name} is new, and lacks the records of {topic} that the app has already read"
+        message = f"{name} now shares its time with a topic that is {ahead_ms / 1000:.1f} s ahead: its unread records of that time will be late or expired"
+        yield needs_recompute(name, message, cheaper="let the previous code catch up first")
 
-    yield from late_sinks(topology, inventory)
+
+def _code_warnings(
+    topology: Topology, inventory: Inventory, now: Definition
+) -> Iterator[ChangeFinding]:
+    """Changes that may make a table wrong, but may also be intended."""
+    if any(inventory.lost_definitions.get(name, now.id) != now.id for name in now.stores):
+        message = f"{definition_topic(topology.app)} lacks the app's last definition, so it is unknown which tables were computed by other functions"
+        yield ChangeFinding("", message, hint=rebuild_hint(topology.app))
+    migrated = migrated_tables(topology, inventory.definition, now)
+    changes = [one for one in compare(inventory.definition, now) if one.store not in migrated]
+    changed = {one.store for one in changes if one.kind == "code"}
+    yield from _late_outputs(topology, inventory, changes)
+    for _, node in topology.stores():
+        if node.name in changed:
+            effect = (
+                "it will be wrong unless the existing rows give the same results"
+                if node.derived_from
+                else "its existing rows are neither recomputed nor written again"
+            )
+            yield needs_recompute(node.name, f"{node.name} has changed: {effect}")
+        elif _has_missed_records(topology, inventory, node):
+            message = f"the app has run without {node.name}, which lacks the records of that time"
+            yield needs_recompute(node.name, message)
+    for node, topic in _new_on_consumed_topics(topology, inventory):
+        message = (
+            f"{node.name} is new, and lacks the records of {topic} that the app has already read"
+        )
+        yield needs_recompute(node.name, message, cheaper=_BACKFILL if node.folds else "")
+    yield from _late_sinks(topology, inventory)
+
+
+def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
+    """Whether the store has a changelog, and the last commits of its inputs were made without it."""
+    if is_backfilled(node) or node.name in inventory.tables:
+        return False
+    topics = source_topics(node)
+    last = [one for (topic, _), one in inventory.positions.items() if topic in topics]
+    has_changelog = topology.changelog_of(node) in inventory.partition_counts
+    return has_changelog and _ran_without(node, last, inventory)
+
+
+def _ran_without(node: StoreNode, commits: Iterable[TaskPosition], inventory: Inventory) -> bool:
+    """Whether all these commits are known to be those of code that lacks the store."""
+    lacking = [one.id for one in inventory.definitions if node.name not in one.stores]
+    return {one.definition in lacking for one in commits} == {True}
 
 
 def _late_outputs(
     topology: Topology, inventory: Inventory, changes: Collection[Change]
-) -> Iterator[str]:
-    """The new output topics of tables. `late_sinks` has those of sinks."""
+) -> Iterator[ChangeFinding]:
+    """The new output topics of tables. `_late_sinks` has those of sinks."""
     of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
     for _, node in topology.tables():
         new = {one.detail for one in changes if (one.store, one.kind) == (node.name, "output")}
@@ -82,10 +138,11 @@ def _late_outputs(
         if "" in new:
             new = topics - inventory.partition_counts.keys() or topics
         if late := sorted(new - of_sinks - node.backfilled_outputs):
-            yield f"{node.name} has a new output, which lacks the table's existing rows until they change: {', '.join(late)}"
+            message = f"{node.name} has a new output, which lacks the table's existing rows until they change: {', '.join(late)}"
+            yield ChangeFinding(node.name, message, hint=_BACKFILL)
 
 
-def late_sinks(topology: Topology, inventory: Inventory) -> Iterator[str]:
+def _late_sinks(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """The new sinks of steps and tables, in an app that has already processed records."""
     for sink in topology.connectors if inventory.positions else ():
         if (
@@ -100,7 +157,12 @@ def late_sinks(topology: Topology, inventory: Inventory) -> Iterator[str]:
                 if sink.is_table
                 else "the earlier results"
             )
-            yield f"sink {sink.name} is new, and lacks {lacking}"
+            yield ChangeFinding(
+                sink.name,
+                f"sink {sink.name} is new, and lacks {lacking}",
+                hint=_BACKFILL + (", or resync it afterwards" if sink.is_table else ""),
+                command=f"flowlog sink resync APP {sink.name}" if sink.is_table else "",
+            )
 
 
 def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
@@ -144,27 +206,25 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
             yield from sorted((written & consumed) - set(inventory.topics_of_commits(sources)))
 
 
-def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
-    """The errors that would keep a worker from starting, each with a remedy."""
-    if inventory.is_resetting:
-        yield unfinished_reset(topology.app, inventory.moving_to)
-        return
+def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     for topic, owner in sorted(inventory.taken_topics.items())[:1]:
-        yield TopologyError(
+        yield ChangeFinding(
+            "",
             f"{topology.app} needs the topic {topic}, which belongs to the app {owner}",
             code="NAME_TAKEN",
             hint="internal topics are named after app and step: rename the step with name=",
+            error_class=TopologyError,
         )
     own = {node.name for _, node in topology.stores()}
     renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
     if renamed is not None:
-        yield renamed
-    yield from _deleted(topology, inventory)
+        yield ChangeFinding.of(renamed)
+    yield from map(ChangeFinding.of, _deleted(topology, inventory))
     yield from _added(topology, inventory)
     yield from _returned(topology, inventory)
     yield from _not_backfilled(topology, inventory)
-    yield from _backfills_without_end(topology, inventory)
-    yield from late_histories(topology, inventory)
+    yield from map(ChangeFinding.of, _backfills_without_end(topology, inventory))
+    yield from map(ChangeFinding.of, late_histories(topology, inventory))
     yield from _changed(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
@@ -172,7 +232,10 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
         try:
             check_partition_counts(topology, counts, counts.keys() - read if read else ())
         except TopologyError as error:
-            yield error
+            if error.try_command == rebuild_command():
+                yield replace(ChangeFinding.of(error), hint=UNDO, recomputes=True)
+            else:
+                yield ChangeFinding.of(error)
 
 
 def check_partition_counts(
@@ -206,8 +269,8 @@ def check_partition_counts(
             raise TopologyError(
                 f"{name} has {counts[name]} partitions, but the app needs {count}",
                 code="PARTITIONS_CHANGED",
-                hint=UNDO_OR_REBUILD,
-                try_command=f"flowlog app reset {topology.app}",
+                hint=rebuild_hint(topology.app, UNDO),
+                try_command=rebuild_command(),
             )
     return wanted
 
@@ -256,7 +319,7 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 )
 
 
-def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+def _added(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for new tables that are derived from old ones: they would only see later changes."""
     if inventory.has_first_format:
         return  # Its commits name too few tables; this is checked after the upgrade.
@@ -267,44 +330,44 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
         old = [table.name for table in node.derived_from if table.name in known]
         if old and not node.backfill:
             can_backfill = node.follows_rows or node.parents[0].carries_rows
-            add = "add it with backfill=True; or " if can_backfill and node.window is None else ""
-            yield StateError(
-                f"{node.name} is new, and would lack the rows that table {old[0]} already has",
-                code="TABLE_ADDED",
-                hint=f"{add}raise the app's version= and run flowlog app rebuild, or recompute in place",
-                try_command=f"flowlog app reset {topology.app}",
-            )
+            add = "add it with backfill=True" if can_backfill and node.window is None else ""
+            message = f"{node.name} is new, and would lack the rows that table {old[0]} already has"
+            yield needs_recompute(node.name, message, "TABLE_ADDED", add)
     for node, topic in _new_on_consumed_topics(topology, inventory):
         if error := node.refusal_as_new(topic):
-            yield StateError(
-                str(error),
-                code=error.code,
-                hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
-                try_command=f"flowlog app reset {topology.app}",
-            )
+            yield needs_recompute(node.name, str(error), error.code)
 
 
-def _returned(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for derived tables that were removed for a while: they have missed changes of rows."""
-    by_id = {one.id: one for one in inventory.definitions}
     for _, node in topology.stores():
         if node.backfill or topology.changelog_of(node) not in inventory.partition_counts:
             continue
         for table in node.derived_from:
-            ids = [
-                one.definition for one in last_positions(inventory.positions, table.name).values()
-            ]
-            ran = [by_id.get(one) if isinstance(one, str) else None for one in ids]
-            if ran and all(one is not None and node.name not in one.stores for one in ran):
-                yield StateError(
-                    f"the app has run without {node.name}, so its stored rows no longer match table {table.name}",
-                    code="TABLE_ADDED",
-                    hint="raise the app's version= and run flowlog app rebuild",
-                )
+            if _ran_without(
+                node, last_positions(inventory.positions, table.name).values(), inventory
+            ):
+                message = f"the app has run without {node.name}, so its stored rows no longer match table {table.name}"
+                yield needs_recompute(node.name, message, "TABLE_ADDED", _refill_hint(node))
                 break
 
 
-def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+def _refill_hint(node: StoreNode) -> str:
+    """How a derived table starts afresh from its parent's rows, which needs no input."""
+    if node.window is not None or not (node.follows_rows or node.tables_of_rows):
+        return UNDO
+    grouping = "" if node.follows_rows else ", rename its group_by too"
+    return (
+        f"{UNDO}; or give it a new name= and backfill=True{grouping}, and delete its old changelog"
+    )
+
+
+def _cannot_backfill(name: str, reason: str, cheaper: str = "") -> ChangeFinding:
+    error = cannot_backfill(name, reason)
+    return needs_recompute(name, str(error), error.code, cheaper)
+
+
+def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for backfills through a repartition topic that has had records before."""
     used = {topic for (topic, _), position in inventory.positions.items() if position.offset > 0}
     resumed = set(resumed_topics(topology, inventory))
@@ -317,15 +380,17 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateE
                 continue
             for name in sorted(targets_of(sub_topology, source)):
                 if name not in inventory.tables:
-                    yield cannot_backfill(name, f"other tables have read {topic} before")
+                    yield _cannot_backfill(name, f"other tables have read {topic} before")
                 elif topic in resumed:
-                    topics = topic, changelog_topic(topology.app, name)
-                    yield cannot_backfill(name, "it has rows of an earlier run", topics)
+                    afresh = (
+                        f"stop the app and delete {topic} and {changelog_topic(topology.app, name)}"
+                    )
+                    yield _cannot_backfill(name, "it has rows of an earlier run", afresh)
 
 
 def _not_backfilled_in_order(
     sub_topology: SubTopology, source: Source, inventory: Inventory
-) -> Iterator[StateError]:
+) -> Iterator[ChangeFinding]:
     """A routed input is backfilled one partition after the other, from the lowest.
 
     That is the order of a key's records if the input has only grown to multiples, but not that of time.
@@ -340,7 +405,9 @@ def _not_backfilled_in_order(
         needs_order = any(one.needs_order for one in steps) and (more % fewer or not node.has_store)
         is_new = not any(name in one.stores or name in one.sent for one in positions)
         if is_new and (needs_order or any(one.depends_on_time for one in steps)):
-            yield cannot_backfill(node.name, f"it would not get the partitions of {topic} in order")
+            yield _cannot_backfill(
+                node.name, f"it would not get the partitions of {topic} in order"
+            )
 
 
 def _backfills_without_end(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
@@ -363,35 +430,40 @@ def _backfills_on_foreign_offsets(
             yield node, min(topics)
 
 
-def _changed(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for stored state that does not fit the app's definition, or may not."""
-    app, now = topology.app, define(topology, inventory.topic_ids)
+    app, before, now = topology.app, inventory.definition, define(topology, inventory.topic_ids)
     stored = {
-        name for name in now.stores if changelog_topic(app, name) in inventory.partition_counts
+        node.name: node
+        for _, node in topology.stores()
+        if topology.changelog_of(node) in inventory.partition_counts
     }
-    changes = [one for one in compare(inventory.definition, now) if one.store in stored]
-    reset = f"flowlog app reset {app}"
-    yield from event_problems(topology, inventory.definition)
-    for change in changes:
-        if change.kind == "form":
-            node = next(node for _, node in topology.stores() if node.name == change.store)
-            yield state_type_changed(app, node.name, change.detail, can_migrate=node.can_migrate)
+    changes = [one for one in compare(before, now) if one.store in stored]
+    yield from map(ChangeFinding.of, event_problems(topology, before))
+    for name, detail in ((one.store, one.detail) for one in changes if one.kind == "form"):
+        error = state_type_changed(app, name, detail)
+        if detail == MIGRATED_AWAY:
+            yield ChangeFinding.of(error, name)
+        else:
+            cheaper = migrate_hint(name, detail, can_migrate=stored[name].can_migrate)
+            yield needs_recompute(name, str(error), error.code, cheaper)
     yield from row_problems(topology, inventory, now)
+    migrated = migrated_tables(topology, before, now)
     for change in changes:
+        name, detail = change.store, change.detail
+        start = f"{name} has changed, but its state was computed with"
         if change.kind == "wiring":
-            yield StateError(
-                f"{change.store} has changed, but its state was computed with {change.detail}",
-                code="STEP_CHANGED",
-                hint=UNDO_OR_REBUILD,
-                try_command=reset,
-            )
+            yield needs_recompute(name, f"{start} {detail}", "STEP_CHANGED", UNDO)
+        elif change.kind == "row function" and (detail == KEY_FUNCTION or name not in migrated):
+            cheaper = _refill_hint(stored[name])
+            yield needs_recompute(name, f"{start} another {detail}", "STEP_CHANGED", cheaper)
     lost = inventory.lost_definitions
-    if unknown := [name for name in stored & lost.keys() if not now.fits_state_of(lost[name])]:
-        yield StateError(
+    if unknown := [name for name in stored.keys() & lost if not now.fits_state_of(lost[name])]:
+        yield ChangeFinding(
+            min(unknown),
             f"{app} has changed, and {definition_topic(app)} lacks the definition that table"
             f" {min(unknown)} was computed with: it is unknown whether its state still fits",
             code="DEFINITION_LOST",
-            hint="start the previous code once, which writes its definition again; or recompute"
-            " the tables",
-            try_command=reset,
+            hint="start the previous code once, which writes its definition again. If that code is"
+            f" gone, recompute all tables: flowlog app reset {app}",
         )

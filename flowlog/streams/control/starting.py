@@ -11,6 +11,7 @@ from flowlog.streams.refusals import offsets_moved
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
+from .change_plan import doubts, problems
 from .creating import RECHECK_AFTER_S
 from .inventory import Inventory, take_inventory
 from .key_spelling import choose_spelling, keep_first_spelling
@@ -21,7 +22,6 @@ from .offset_checks import (
     report_expired_deletes,
     stranded_records,
 )
-from .start_checks import doubts, problems
 from .upgrade import upgrade
 
 log: Final = logging.getLogger("flowlog.streams.start")
@@ -57,10 +57,8 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
 
 def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     app, option = topology.app, admin.settings.option
-    for doubt in doubts(topology, inventory):
-        log.warning(
-            "%s: %s. To recompute all tables: flowlog app reset %s%s", app, doubt, app, option
-        )
+    for doubt in doubts(topology, inventory, option):
+        log.warning("%s: %s", app, doubt)
     report_deleted_input(admin, topology, inventory)
     report_expired_deletes(admin, topology, inventory)
     if inventory.unused_topics:

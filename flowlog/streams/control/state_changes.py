@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
 
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import TopicPart
@@ -22,9 +21,8 @@ from flowlog.streams.topology.row_paths import (
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.type_forms import misread_fields, removed_classes
 
+from .findings import ChangeFinding, needs_recompute
 from .inventory import Inventory
-
-_REBUILD: Final = "raise the app's version= and run flowlog app rebuild"
 
 
 def migrated_tables(topology: Topology, before: Definition, now: Definition) -> set[str]:
@@ -66,7 +64,9 @@ def unfinished_walks(
 # Refusals
 
 
-def row_problems(topology: Topology, inventory: Inventory, now: Definition) -> Iterator[StateError]:
+def row_problems(
+    topology: Topology, inventory: Inventory, now: Definition
+) -> Iterator[ChangeFinding]:
     """The errors for migrations, and for backfills from tables, that would not be right."""
     before, topics = inventory.definition, topology.source_topics()
     due = due_migrations(before, now)
@@ -74,17 +74,18 @@ def row_problems(topology: Topology, inventory: Inventory, now: Definition) -> I
         is_overtaken = bool(due) and last.migrations != migrations_id(topology)
         for walk in last.walks:
             if is_overtaken or resumed_walk(walk, before, now) is None:
-                yield unfinished_walk(walk.table)
+                yield ChangeFinding.of(unfinished_walk(walk.table), walk.table)
     moved = {part.topic for part in inventory.foreign_offsets}
     for sub_topology, node in topology.stores():
         has_no_commit = node.name not in inventory.tables or moved.issuperset(sub_topology.topics)
         if node.name in due and has_no_commit:
-            yield unknown_migration(node.name)
+            yield ChangeFinding.of(unknown_migration(node.name), node.name)
         elif node.name in due and not node.emits_results:
             yield from _holders_of_old_rows(topology, node, before, now)
         for step in backfilled_steps(node) if has_no_commit and node.name in before.stores else ():
             if new := [one.name for one in stores_behind(step) if one.name not in before.stores]:
-                yield StateError(
+                yield ChangeFinding(
+                    new[0],
                     f"{new[0]} cannot be backfilled: the app's commits are lost",
                     code="CANNOT_BACKFILL",
                     hint="run the app once without this table, which commits its offsets; then add it",
@@ -93,12 +94,12 @@ def row_problems(topology: Topology, inventory: Inventory, now: Definition) -> I
 
 def _holders_of_old_rows(
     topology: Topology, table: StoreNode, before: Definition, now: Definition
-) -> Iterator[StateError]:
+) -> Iterator[ChangeFinding]:
     """Errors for the steps that keep rows of the old type, or have them in a repartition topic."""
 
-    def refusal(reason: str, hint: str = _REBUILD) -> StateError:
+    def refusal(reason: str, hint: str = "") -> ChangeFinding:
         message = f"{table.name} cannot be migrated: {reason}"
-        return StateError(message, code="CANNOT_MIGRATE", hint=hint)
+        return needs_recompute(table.name, message, "CANNOT_MIGRATE", hint)
 
     histories = {node.served_step for _, node in topology.stores() if node.keeps_earlier_rows}
     for node in table, *following_tables(table):
@@ -114,8 +115,7 @@ def _holders_of_old_rows(
             if step.carries_rows and known:
                 yield refusal(
                     f"{known[0]} was computed from the old rows of {node.name}, and could not retract them",
-                    "give that table or join, and its group_by, a new name= and backfill=True;"
-                    f" or {_REBUILD}",
+                    "give that table or join, and its group_by, a new name= and backfill=True",
                 )
             elif not stores_behind(step) and (holder := next(_value_holders(step), None)):
                 yield refusal(f"{holder.name} may hold rows of {node.name} that have the old type")

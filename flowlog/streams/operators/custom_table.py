@@ -142,6 +142,7 @@ def _check_unchanged(table: str, window: CustomWindow, start_ms: int, end_ms: in
         raise StateError(
             f"table {table}: its windows changed: [{start_ms}, {end_ms}) is stored, and {change}",
             code="STATE_TYPE_CHANGED",
-            hint="change only windows that have not begun, or recompute the app's tables with"
-            " flowlog app reset",
+            hint="change only windows that have not begun, or recompute: start the previous code,"
+            " then raise the new code's version= and run flowlog app rebuild",
+            try_command=f"flowlog app rebuild APP --table {table}",
         )

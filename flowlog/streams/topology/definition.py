@@ -22,7 +22,7 @@ from .row_paths import output_topics
 from .state_forms import form_change, have_same_values, state_form
 from .topology import Topology
 from .type_forms import TypeForm, retyped_fields
-from .wiring import code_checksums, is_other_code, wiring
+from .wiring import code_checksums, is_other_code, row_functions, wiring
 
 MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
 
@@ -40,6 +40,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     events: of an aggregate, with the classes that only upcasts take.
     migrations: by id, the `form` that each of its migrations takes, oldest first.
     retired: the ids of the types that it has been migrated from, also by earlier code.
+    row_functions: see `row_functions`.
     """
 
     form: str = ""
@@ -53,6 +54,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     events: TypeForm | None = None
     migrations: dict[str, str] = {}
     retired: tuple[str, ...] = ()
+    row_functions: dict[str, str] = {}
 
     @property
     def type_id(self) -> str:
@@ -86,14 +88,14 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A difference in one store. Its state cannot follow a change of its form or its wiring.
+    """A difference in one store. Its state cannot follow a change of form, wiring or row function.
 
-    detail: the change of the form, the fact of the wiring that is gone, or a new output topic
-        ("" if it is unknown which one is new).
+    detail: the change of the form, the fact of the wiring that is gone, the function's role, or a
+        new output topic ("" if it is unknown which one is new).
     """
 
     store: str
-    kind: Literal["form", "wiring", "code", "output"]
+    kind: Literal["form", "wiring", "row function", "code", "output"]
     detail: str = ""
 
 
@@ -147,6 +149,7 @@ def _define_store(node: StoreNode, facts: tuple[str, ...], codes: list[str]) -> 
         else None,
         migrations=migrations,
         retired=tuple(sorted(migrations)),
+        row_functions=row_functions(node),
     )
 
 
@@ -197,6 +200,9 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
         if change := state_change(old, new):
             yield Change(name, "form", change)
         yield from (Change(name, "wiring", fact) for fact in old.wiring if fact not in new.wiring)
+        for role, checksum in old.row_functions.items():
+            if is_other_code(checksum, new.row_functions.get(role, checksum)):
+                yield Change(name, "row function", role)
         is_other = is_other_code(old.code, new.code)
         if is_other and {old.code, *old.other_codes}.isdisjoint((new.code, *new.other_codes)):
             yield Change(name, "code")

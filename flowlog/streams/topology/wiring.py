@@ -6,9 +6,10 @@ They are part of the app's `Definition`. A later version of the app may add fact
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from types import CodeType, FunctionType
+from typing import Final
 from zlib import crc32
 
 from flowlog.streams.functions import Function
@@ -20,6 +21,8 @@ from .nodes import (
     StoreNode,
 )
 from .topology import SubTopology
+
+KEY_FUNCTION: Final = "key function"
 
 
 def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
@@ -62,6 +65,32 @@ def _definition(node: Node) -> Iterator[str]:
             yield parent.name
         else:
             yield from _definition(parent)
+
+
+def row_functions(node: StoreNode) -> dict[str, str]:
+    """For a regrouped table or an `fk` join, checksums of the user's functions, by their role.
+
+    A difference stops the app. So they leave out flowlog's own code, and name the exact Python.
+    """
+    keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]
+    own = [getattr(node, name, None) for name in ("function", "undo")]
+    python = f"{sys.hexversion:x}.{sys.flags.optimize}"
+    return {
+        role: f"{python}:{crc32(repr(list(_user_code(functions))).encode()):x}"
+        for role, functions in ((KEY_FUNCTION, keys), ("function", own))
+        if keys
+    }
+
+
+def _user_code(functions: Iterable[object], depth: int = 3) -> Iterator[str]:
+    for one in (one.call if isinstance(one, Function) else one for one in functions):
+        if isinstance(one, FunctionType):
+            if not one.__globals__.get("__name__", "flowlog.").startswith("flowlog."):
+                yield _code_text(one.__code__)
+            elif depth:
+                with suppress(ValueError):  # An empty cell.
+                    wrapped = [cell.cell_contents for cell in one.__closure__ or ()]
+                    yield from _user_code(wrapped, depth - 1)
 
 
 def is_other_code(before: str, now: str) -> bool:

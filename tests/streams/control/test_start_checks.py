@@ -11,10 +11,11 @@ import pytest
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.change_plan import doubts, problems
 from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.control.offset_checks import counted_again
 from flowlog.streams.control.rebuild_plan import check_same_timing
-from flowlog.streams.control.start_checks import doubts, problems, resumed_topics
+from flowlog.streams.control.start_checks import resumed_topics
 from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.topology import Topology
@@ -393,7 +394,14 @@ def test_a_changed_function_that_regroups_a_table_is_reported(
         return app.topology()
 
     inventory = after_running(regrouping(lambda row: row[:1]))
-    assert any(doubts(regrouping(key_of), inventory)) == is_doubted
+    assert [one.code for one in problems(regrouping(key_of), inventory)] == [
+        "STEP_CHANGED"
+    ] * is_doubted
+
+    stores = inventory.definitions[0].stores  # As an earlier release has stored it.
+    stores["counts"] = msgspec.structs.replace(stores["counts"], row_functions={})
+    assert not problems(regrouping(key_of), replace(inventory))
+    assert any(doubts(regrouping(key_of), replace(inventory))) == is_doubted
 
 
 def shop(change: str = "") -> fl.App:

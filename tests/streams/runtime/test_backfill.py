@@ -12,9 +12,9 @@ import pytest
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
+from flowlog.streams.control.change_plan import doubts, problems
 from flowlog.streams.control.inventory import Inventory
 from flowlog.streams.control.letters import AppLetters
-from flowlog.streams.control.start_checks import doubts, problems
 from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.ports import CommitRefusedError

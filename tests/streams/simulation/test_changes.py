@@ -6,10 +6,11 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.change_survey import survey_change
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation import commands
-from tests.streams.simulation.test_resync import CALM, latest, start
+from tests.streams.simulation.test_resync import CALM, latest, start, written
 
 
 def deriving(step=None, version=1):
@@ -68,3 +69,110 @@ def test_after_a_reset_the_sink_of_a_table_lacks_the_rows_that_are_gone(has_code
         }
     assert list(latest(sink.rows).values()) == [1, 1, 1]
     assert len(places) == len(dict(places)) >= 7
+
+
+def plan_of(t, app):
+    return survey_change(t._worker.admin, app.topology())
+
+
+def actions(plan):
+    return {one.name: one.action for one in plan.parts}
+
+
+def shop(fold=lambda total, n: total + n, version=1, extra="", **options):
+    app = fl.App("shop", version=version, **options)
+    orders = app.topic("in", key=str, value=int)
+
+    @app.table(orders)
+    def spent(total: int, n: int) -> int:
+        return fold(total, n)
+
+    @app.stream(orders)
+    async def enrich(n: int) -> None: ...
+
+    spent.to(ListSink())
+    orders.by(str, name="by-size").count(name="sizes")
+    if extra:
+        orders.count(name=extra, backfill=True)
+    return app
+
+
+KEPT = dict.fromkeys(["spent", "sizes", "enrich", "spent-list"], "keep")
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_the_plan_is_the_same_before_and_after_the_version_is_raised(version):
+    with shop().test() as t:
+        t.send("in", 1, key="a")
+        plan = plan_of(t, shop(lambda total, n: total - n, version))
+    assert actions(plan).items() >= (KEPT | {"spent": "recompute", "spent-list": "correct"}).items()
+    assert plan.command == "flowlog app rebuild APP --table spent"
+    assert (plan.reads, plan.can_start) == ({"in": 1}, version == 1)
+
+
+def test_a_restart_is_enough_to_fill_or_remove_a_table():
+    with shop().test() as t:
+        t.send("in", 1, key="a")
+        same, added = plan_of(t, shop()), plan_of(t, shop(extra="n"))
+        t.deploy(shop(extra="n"))
+        removed = plan_of(t, shop())
+    for plan, action in (same, None), (added, "fill"), (removed, "remove"):
+        assert actions(plan).items() >= KEPT.items()
+        assert (actions(plan).get("n"), bool(plan.reads)) == (action, action == "fill")
+        assert (plan.can_start, plan.findings, plan.command) == (True, [], "flowlog worker APP")
+
+
+@pytest.mark.parametrize(
+    ("emit", "command"), [("update", "rebuild APP --table counts"), ("close", "reset shop")]
+)
+def test_a_reset_is_advised_only_where_a_rebuild_would_be_refused(emit, command):
+    old, new = (sinking("out", 9, window=fl.tumbling(ms), emit=emit) for ms in (1_000, 2_000))
+    with old.test() as t:
+        t.send("in", 1, key="a")
+        plan = plan_of(t, new)
+        with pytest.raises(FlowlogError) as caught:
+            t.deploy(new)
+    assert not plan.can_start
+    assert plan.command == caught.value.try_command == f"flowlog app {command}"
+
+
+def regrouped_anew(counts):
+    counts.group_by(lambda n: n * 10, name="by", key=int).count(name="derived").to("out")
+
+
+def test_the_advised_rebuild_corrects_a_table_whose_key_function_has_changed():
+    with closing(WorkerSimulation(deriving(regrouped), 0, faults=CALM)) as simulation:
+        start(simulation)
+        plan = survey_change(simulation.admin, deriving(regrouped_anew).topology())
+        assert [one.code for one in plan.findings] == ["STEP_CHANGED"]
+        assert "version=2" in plan.hint
+        new, tables = deriving(regrouped_anew, version=2), plan.command.split(" --table ")[1:]
+        simulation.finish(simulation.command(commands.rebuild(simulation, new, tables=tables)))
+        simulation.settle(0.5)
+        assert survey_change(simulation.admin, new.topology()).findings == []
+        assert sorted(set(latest(written(simulation)).values()) - {b"0"}) == [b"1", b"6"]
+
+
+def joining(fk, name="joined", **options):
+    app = fl.App("shop")
+    left, right = (app.table(one, key=str, value=str) for one in ("left", "right"))
+
+    @app.join(left, right, fk=fk, name=name, **options)
+    def joined(one: str, other: str) -> str:
+        return other
+
+    return app, joined
+
+
+def test_a_join_with_another_fk_function_starts_afresh_under_a_new_name():
+    with joining(lambda row: row[0])[0].test() as t:
+        for topic, key, value in ("right", "x", "X"), ("right", "y", "Y"), ("left", "a", "xy"):
+            t.send(topic, value, key=key)
+        with pytest.raises(FlowlogError, match="another key function") as caught:
+            t.deploy(joining(lambda row: row[1])[0])
+        assert "new name= and backfill=True" in caught.value.hint
+        for store in "joined", "joined-subscriptions":
+            t._worker.admin.delete_topic(f"shop-{store}-changelog")
+        app, joined = joining(lambda row: row[1], "again", backfill=True)
+        t.deploy(app)
+        assert t.table(joined) == {"a": "Y"}

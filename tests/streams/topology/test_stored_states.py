@@ -47,4 +47,4 @@ def test_a_state_of_another_type_is_an_error_that_names_table_and_way_out() -> N
         StateError, match="table counts holds a state that is not of type int"
     ) as caught:
         node.stored_serde("shop").decode(b'"seven"')
-    assert caught.value.try_command == "flowlog app reset shop"
+    assert caught.value.try_command.startswith("flowlog app rebuild APP --table ")

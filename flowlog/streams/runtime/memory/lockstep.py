@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from flowlog.streams.control.change_plan import problems
 from flowlog.streams.control.history_checks import history_problems
 from flowlog.streams.control.inventory import take_inventory
-from flowlog.streams.control.start_checks import problems
 from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import BY_KEY, OutRow

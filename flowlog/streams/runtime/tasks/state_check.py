@@ -20,6 +20,8 @@ from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
     cannot_backfill,
     offsets_moved,
+    rebuild_command,
+    rebuild_hint,
     replaced,
     state_type_changed,
     unfinished_walk,
@@ -162,7 +164,7 @@ class StateCheck:
             if is_skipped:
                 raise unfinished_walk(node.name)
             if change := state_change(old, new):
-                raise state_type_changed(self._topology.app, node.name, change, can_migrate=False)
+                raise state_type_changed(self._topology.app, node.name, change)
 
     def claim(self, node: StoreNode, store: Store, partition: int) -> None:
         """Tie a store to its changelog; clear it if its state came from another one."""
@@ -210,11 +212,10 @@ class StateCheck:
             if start.has_skipped(node.name, read):
                 log.warning(
                     "table %s, partition %d: records consumed by a version of the app without"
-                    " this table are missing from it. To recompute all tables: flowlog app reset"
-                    " %s%s",
+                    " this table are missing from it. To recompute it, raise version= and run: %s%s",
                     node.name,
                     task_id.partition,
-                    self._topology.app,
+                    rebuild_command([node.name]),
                     self._cluster_option,
                 )
             if node.events_topic:
@@ -249,10 +250,10 @@ class StateCheck:
             if new:
                 log.warning(
                     "table %s: the new columns %s do not include earlier records; to compute them"
-                    " from the start: flowlog app reset %s%s",
+                    " from the start, raise version= and run: %s%s",
                     node.name,
                     ", ".join(new),
-                    self._topology.app,
+                    rebuild_command([node.name]),
                     self._cluster_option,
                 )
             return
@@ -276,8 +277,10 @@ class StateCheck:
                     f"table {node.name} has the key {key.decode(errors='replace')!r}, and its keys are"
                     f" {serde.name} now",
                     code="STATE_TYPE_CHANGED",
-                    hint="change the keys back to their earlier type, or recompute the tables",
-                    try_command=f"flowlog app reset {self._topology.app}",
+                    hint=rebuild_hint(
+                        self._topology.app, "change the keys back to their earlier type"
+                    ),
+                    try_command=rebuild_command([node.name]),
                 )
 
     def _check_offsets(

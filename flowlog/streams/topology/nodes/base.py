@@ -570,8 +570,9 @@ class UserStateNode(StoreNode):
                     f"table {self.name} holds a state that is not of type"
                     f" {type_name(self.state_serde.type)}: {error}",
                     code="STATE_TYPE_CHANGED",
-                    hint=f"make the new type accept the old values, {migrate}or recompute the tables",
-                    try_command=f"flowlog app reset {app}",
+                    hint=f"make the new type accept the old values, {migrate}or recompute: start"
+                    f" the previous code of {app}, then raise the new code's version= and run flowlog app rebuild",
+                    try_command=f"flowlog app rebuild APP --table {self.name}",
                 ) from error
 
         return replace(checked, decode=decode_stored)

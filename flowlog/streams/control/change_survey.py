@@ -1,0 +1,58 @@
+"""Asks the cluster for what `change_plan` needs. Nothing changes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.versions import role_of
+from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.topology import Topology
+
+from .change_plan import ChangePlan, plan_change
+from .history_checks import history_problems
+from .inventory import Inventory, take_inventory
+from .letters import AppLetters
+from .logs import VersionLog, read_definitions
+from .offset_checks import moved_offsets, stranded_records
+from .previous_version import version_inventory
+from .rebuild_input import survey_input
+
+
+def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
+    """`topology`: as placed. Raises StateError, APP_REPLACED, for the code of an earlier version."""
+    name, version = name_and_version(topology.app)
+    versions = VersionLog(admin, name, refuses_hidden=True).refresh()
+    if version < versions.live:
+        role_of(name, version, versions.settled())
+    live = None if version == versions.live else live_inventory(admin, name, versions.live)
+    refusals: list[FlowlogError] = []
+    # An app that has never run may begin with any version.
+    if live is None or not (live.positions or live.internal_topics or live.is_resetting):
+        live = take_inventory(admin, topology.app, topology)
+        refusals = cluster_problems(admin, topology, live)
+        refusals += history_problems(admin, topology, is_live=True)
+    letters = AppLetters(admin, live.app, topology).of_version(live.app)
+    inputs = survey_input(admin, topology, resumes=False)
+    plan = plan_change(topology, live, inputs, sum(not x.is_settled for x in letters), refusals)
+    if versions.next == version:
+        hint = f"version {version} is held or being built: flowlog app promote switches to it, and a rebuild starts over"
+        return replace(plan, hint=hint)
+    return plan
+
+
+def live_inventory(admin: Admin, name: str, version: int) -> Inventory:
+    """That of a version whose code is not at hand, with its definitions."""
+    app = application_id(name, version)
+    return replace(version_inventory(admin, app), definitions=read_definitions(admin, app))
+
+
+def cluster_problems(admin: Admin, topology: Topology, inventory: Inventory) -> list[FlowlogError]:
+    """The refusals that the inventory alone does not show."""
+    if inventory.is_resetting:
+        return []
+    return [
+        *moved_offsets(admin, topology, inventory),
+        *stranded_records(admin, topology, inventory),
+    ]
