@@ -354,14 +354,17 @@ def test_an_unknown_app_is_an_error(flowlog_broker: Broker, run: Run) -> None:
 
 
 @pytest.mark.thorough
-def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, ask: Ask) -> None:
+def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, run: Run) -> None:
     ran.change("(total: int, cost: int) -> int:", "(total: list[int], cost: int) -> list[int]:")
     with pytest.raises(
         FlowlogError, match="table spent: its type changed from int to list"
     ) as caught:
         ran.run_until_it_stops()
     assert caught.value.code == "STATE_TYPE_CHANGED"
-    ask(*caught.value.try_command.split()[1:], "--yes")
+    code, out, _ = run("-b", ran.bootstrap, "app", "plan", ran.file)
+    assert code == 6
+    assert "hint: convert the stored rows with @spent.migrate" in out
+    assert f"run: {caught.value.try_command.replace('APP', ran.file)} -b " in out
 
 
 @pytest.mark.thorough
@@ -373,7 +376,8 @@ def test_a_table_does_not_go_on_with_other_windows(ran: Shop, ask: Ask) -> None:
     ) as caught:
         ran.run_until_it_stops()
     assert caught.value.code == "STATE_TYPE_CHANGED"
-    ask(*caught.value.try_command.split()[1:], "--yes")
+    assert caught.value.try_command == "flowlog app rebuild APP --table sizes"
+    ask("app", "reset", ran.file, "--yes")
     with ran.worker():
         pass
     ran.change('.count(name="sizes")', minutes.replace("1m", "5m"))

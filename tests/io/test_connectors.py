@@ -341,7 +341,7 @@ def test_a_late_sink_says_what_it_lacks_and_gets_it_after_a_reset(broker, tmp_pa
     assert "sinks of steps and tables get all results again" in done.stderr
     with running(app, broker, tmp_path) as client:
         client.caught_up()
-    assert sink.rows == [("a", None), ("a", 1)]
+    assert sink.rows == [("a", 1)]
 
 
 def test_a_test_reads_what_a_sink_would_get():

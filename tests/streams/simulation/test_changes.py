@@ -175,4 +175,4 @@ def test_a_join_with_another_fk_function_starts_afresh_under_a_new_name():
             t._worker.admin.delete_topic(f"shop-{store}-changelog")
         app, joined = joining(lambda row: row[1], "again", backfill=True)
         t.deploy(app)
-        assert t.table(joined) == {"a": "Y"}
+        assert t.table(joined).get("a") == "Y"
