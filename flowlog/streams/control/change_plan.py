@@ -32,12 +32,14 @@ class ChangeRoute:
 
     kept: the stores that are not recomputed.
     obstacle: why there can be no rebuild, or not yet.
+    restarts_first: kept stores have a migration or a backfill to finish before the rebuild.
     """
 
     way: Way
     command: str
     kept: frozenset[str] = frozenset()
     obstacle: FlowlogError | None = None
+    restarts_first: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,7 @@ def plan_change(
     route = _route(topology, live, found)
     parts = planned_parts(topology, live, found, route.kept, route.way)
     if is_raised:  # A rebuild has its own checks, and leaves the live version's state alone.
+        route = replace(route, obstacle=route.obstacle or next(iter(refusals), None))
         hint = _raised_hint(route, found)
         found = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
         command = found[0].command if found and route.way == "rebuild" else route.command
@@ -164,15 +167,17 @@ def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) 
     tables, kept = tables if tables <= names else set(), frozenset[str]()
     try:
         refuse(topology, names)
-        if tables:
-            tables.update(unfit_stores(topology, live, stores_to_keep(topology, live, tables)))
-        kept = stores_to_keep(topology, live, tables)
+        unfit = unfit_stores(topology, live, stores_to_keep(topology, live, tables))
+        kept = stores_to_keep(topology, live, {*tables, *unfit})
         check_handover(topology, live, kept)
     except FlowlogError as error:
         if error.code == "CANNOT_REBUILD" and not live.has_first_format:
             return ChangeRoute("reset", f"flowlog app reset {live.app}", obstacle=error)
         return ChangeRoute("rebuild", rebuild_command(tables), kept, error)
-    return ChangeRoute("rebuild", rebuild_command(tables), kept)
+    if unfit and topology.app == live.app and not any(one.code for one in found):
+        kept = stores_to_keep(topology, live, tables)
+        return ChangeRoute("rebuild", rebuild_command(tables), kept, restarts_first=True)
+    return ChangeRoute("rebuild", rebuild_command({*tables, *unfit}), kept)
 
 
 def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFinding:
@@ -184,6 +189,12 @@ def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFind
         hint = (
             f"{start} the workers and reset the app. It cannot be rebuilt, because {route.obstacle}"
         )
+    elif route.restarts_first:
+        hint += (
+            ". First run this code with the live version=, until its migrations and backfills end"
+        )
+    elif finding.code:
+        hint += ". Under flowlog dev, reset the app instead"
     return replace(finding, hint=hint, command=route.command)
 
 

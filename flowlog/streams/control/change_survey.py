@@ -32,7 +32,7 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
     if live is None or not (live.positions or live.internal_topics or live.is_resetting):
         live = take_inventory(admin, topology.app, topology)
         refusals = cluster_problems(admin, topology, live)
-        refusals += history_problems(admin, topology, is_live=True)
+    refusals += history_problems(admin, topology, is_live=live.app == topology.app)
     letters = AppLetters(admin, live.app, topology).of_version(live.app)
     inputs = survey_input(admin, topology, resumes=False)
     plan = plan_change(topology, live, inputs, sum(not x.is_settled for x in letters), refusals)

@@ -176,3 +176,26 @@ def test_a_join_with_another_fk_function_starts_afresh_under_a_new_name():
         app, joined = joining(lambda row: row[1], "again", backfill=True)
         t.deploy(app)
         assert t.table(joined).get("a") == "Y"
+
+
+def test_a_migrated_table_is_not_recomputed_along_with_a_changed_one():
+    old, new = shop(), shop(lambda total, n: total - n)
+
+    @old.table(old.topics["in"], name="last")
+    def number(last: int, n: int) -> int:
+        return n
+
+    @new.table(new.topics["in"], name="last")
+    def text(last: str, n: int) -> str:
+        return str(n)
+
+    @text.migrate
+    def _(last: int) -> str:
+        return str(last)
+
+    with old.test() as t:
+        t.send("in", 1, key="a")
+        plan = plan_of(t, new)
+    assert actions(plan)["last"] == "migrate"
+    assert plan.command == "flowlog app rebuild APP --table spent"
+    assert "First run this code" in plan.hint
