@@ -17,7 +17,8 @@ from . import options
 from .apps import is_code, load_app
 from .commands import Command
 from .exits import ExitCode
-from .output import Column, cell, emit, emit_document
+from .output import Column, emit, emit_document
+from .text import cell
 
 PART_COLUMNS = (Column("name"), Column("kind"), Column("action"), Column("reason"))
 

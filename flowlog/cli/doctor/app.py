@@ -75,7 +75,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         sinks = {one.name for one in topology.connectors if one.kind == "sink"}
         for one in advised_findings(topology, inventory):
             if not one.code:
-                check = "connectors" if one.subject in sinks else "state"
+                check = "connectors" if one.subject in sinks else "changes"
                 command = one.command.replace(" APP", f" {given}")
                 yield Finding(check, "warning", one.message, one.hint, command)
     yield from (check_connector(row, given) for row in connectors)

@@ -14,7 +14,7 @@ from typing import Final
 from flowlog.client.offsets import Partition
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin
-from flowlog.streams.stored.resyncs import RowLayout
+from flowlog.streams.stored.resyncs import RowLayout, emitted_key
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import changelog_topic, name_and_version
 from flowlog.streams.topology.row_paths import output_topics
@@ -22,7 +22,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .changelog_pair import ChangelogPair
 from .inventory import Inventory
-from .resync import emitted_key, row_layout
+from .resync import row_layout
 
 BATCH_ROWS: Final = 20_000
 

@@ -16,9 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.streams.operators.foreign_key_join import result_key
 from flowlog.streams.ports import Admin, TopicPart
-from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import ResyncStep, TaskPosition
 from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
 from flowlog.streams.topology.definition import Definition, StoreDefinition, define
@@ -28,7 +26,6 @@ from flowlog.streams.topology.nodes.folds import CLOSES_AFTER
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.state_forms import window_of_form
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, START_BYTES, SUFFIX_BYTES
 
 from .control_log import ControlLog
 from .inventory import Inventory
@@ -183,22 +180,6 @@ def row_layout(table: str, definition: Definition) -> RowLayout:
         case "sliding":
             return "sliding"
     return "grid"
-
-
-def emitted_key(key: bytes | None, layout: RowLayout) -> bytes | None:
-    """The key in the outputs for one in a changelog; None if the record is no row."""
-    if key is None or key == INPUTS_KEY:
-        return None
-    if layout == "keyed":
-        return key
-    if layout == "foreign key":
-        head = result_key(b"")
-        return key[len(head) :] if key.startswith(head) else None
-    if key[-SUFFIX_BYTES if layout == "grid" else -SPAN_BYTES] >= HIDDEN:
-        return None
-    if layout == "grid":
-        return key[: START_BYTES - SUFFIX_BYTES]
-    return key if layout == "session" else key[:-SPAN_BYTES] + key[-START_BYTES:]
 
 
 def last_positions(

@@ -332,7 +332,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
             can_backfill = node.follows_rows or node.parents[0].carries_rows
             add = "add it with backfill=True" if can_backfill and node.window is None else ""
             message = f"{node.name} is new, and would lack the rows that table {old[0]} already has"
-            yield needs_recompute(node.name, message, "TABLE_ADDED", add)
+            yield needs_recompute(node.name, message, code="TABLE_ADDED", cheaper=add)
     for node, topic in _new_on_consumed_topics(topology, inventory):
         if error := node.refusal_as_new(topic):
             yield needs_recompute(node.name, str(error), error.code)
@@ -348,7 +348,9 @@ def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
                 node, last_positions(inventory.positions, table.name).values(), inventory
             ):
                 message = f"the app has run without {node.name}, so its stored rows no longer match table {table.name}"
-                yield needs_recompute(node.name, message, "TABLE_ADDED", _refill_hint(node))
+                yield needs_recompute(
+                    node.name, message, code="TABLE_ADDED", cheaper=_refill_hint(node)
+                )
                 break
 
 
@@ -453,10 +455,12 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
         name, detail = change.store, change.detail
         start = f"{name} has changed, but its state was computed with"
         if change.kind == "wiring":
-            yield needs_recompute(name, f"{start} {detail}", "STEP_CHANGED", UNDO)
+            yield needs_recompute(name, f"{start} {detail}", code="STEP_CHANGED", cheaper=UNDO)
         elif change.kind == "row function" and (detail == KEY_FUNCTION or name not in migrated):
             cheaper = _refill_hint(stored[name])
-            yield needs_recompute(name, f"{start} another {detail}", "STEP_CHANGED", cheaper)
+            yield needs_recompute(
+                name, f"{start} another {detail}", code="STEP_CHANGED", cheaper=cheaper
+            )
     lost = inventory.lost_definitions
     if unknown := [name for name in stored.keys() & lost if not now.fits_state_of(lost[name])]:
         yield ChangeFinding(

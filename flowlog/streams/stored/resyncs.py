@@ -6,6 +6,11 @@ from typing import Literal
 
 import msgspec
 
+from flowlog.streams.operators.foreign_key_join import result_key
+from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, START_BYTES, SUFFIX_BYTES
+
+from .changelog import INPUTS_KEY
+
 RowLayout = Literal["keyed", "foreign key", "grid", "session", "sliding"]
 """How the records of a changelog hold a table's rows."""
 
@@ -38,3 +43,19 @@ class Resync(msgspec.Struct, frozen=True, omit_defaults=True):
     earlier: EarlierTable | None = None
     id: str = ""
     number: int = 0
+
+
+def emitted_key(key: bytes | None, layout: RowLayout) -> bytes | None:
+    """The key in the outputs for one in a changelog; None if the record is no row."""
+    if key is None or key == INPUTS_KEY:
+        return None
+    if layout == "keyed":
+        return key
+    if layout == "foreign key":
+        head = result_key(b"")
+        return key[len(head) :] if key.startswith(head) else None
+    if key[-SUFFIX_BYTES if layout == "grid" else -SPAN_BYTES] >= HIDDEN:
+        return None
+    if layout == "grid":
+        return key[: START_BYTES - SUFFIX_BYTES]
+    return key if layout == "session" else key[:-SPAN_BYTES] + key[-START_BYTES:]

@@ -12,13 +12,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.control.resync import emitted_key
 from flowlog.streams.operators.foreign_key_join import result_of
 from flowlog.streams.records import Tombstone
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Update, pack_value, unpack_value
 from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor
-from flowlog.streams.stored.resyncs import Resync
+from flowlog.streams.stored.resyncs import Resync, emitted_key
 from flowlog.streams.topology.row_paths import output_topics
 
 from .stored_rows import IsOver, RowScan, StoredRows
