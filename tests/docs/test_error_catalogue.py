@@ -44,7 +44,7 @@ def code_expressions(nodes):
             case ast.Call(func=ast.Name(id="_lines"), args=[code, _, _, _]):  # cli/exits.py
                 yield code
             case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
-                if name.endswith(("Error", "__init__")):
+                if name.endswith(("Error", "__init__", "ChangeFinding", "needs_recompute")):
                     yield from (one.value for one in node.keywords if one.arg == "code")
             case ast.FunctionDef(args=arguments):
                 pairs = zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)

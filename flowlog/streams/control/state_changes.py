@@ -99,7 +99,7 @@ def _holders_of_old_rows(
 
     def refusal(reason: str, hint: str = "") -> ChangeFinding:
         message = f"{table.name} cannot be migrated: {reason}"
-        return needs_recompute(table.name, message, "CANNOT_MIGRATE", hint)
+        return needs_recompute(table.name, message, code="CANNOT_MIGRATE", cheaper=hint)
 
     histories = {node.served_step for _, node in topology.stores() if node.keeps_earlier_rows}
     for node in table, *following_tables(table):
