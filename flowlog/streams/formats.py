@@ -12,14 +12,11 @@ from typing import Final
 from flowlog.streams.errors import StateError
 
 FORMAT: Final = 2
-WALKING_FORMAT: Final = 3
-"""Only of commits: those of an app with migrations or erasures, and of a task that walks over its rows at its start."""
+EXTENDED_FORMAT: Final = 3
+"""Of commits and small logs, only where a release of format 2 would misread the app: it has migrations,
+walks over rows, erasures, a placement, or a version with kept stores or deferred records."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""
-REPARTITIONED: Final = "2+repartitioned"
-"""Marks a repartitioned app, so that the releases that would misplace its keys refuse it."""
-PARTLY_BUILT: Final = "2+partly-built"
-"""Marks a version with kept stores or deferred records, which earlier releases would process again."""
 
 
 class NewerFormatError(StateError):
@@ -35,7 +32,5 @@ class NewerFormatError(StateError):
 
 def check_format(found: int | str, what: str, newest: int = FORMAT) -> None:
     """Raises NewerFormatError unless this release reads that format."""
-    if found in (REPARTITIONED, PARTLY_BUILT):
-        return
     if not str(found).isdecimal() or int(found) > newest:
         raise NewerFormatError(what, found, newest)

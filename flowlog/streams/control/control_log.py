@@ -16,7 +16,7 @@ from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.errors import FlowlogError
-from flowlog.streams.formats import FORMAT, check_format
+from flowlog.streams.formats import EXTENDED_FORMAT, FORMAT, check_format
 from flowlog.streams.ports import Admin
 
 from .creating import SAFE_REPLICAS, on_new_topic
@@ -97,7 +97,7 @@ class ControlLog(Generic[E]):
             raise
         self.next_offset = max(self.next_offset, reader.left[self.part].start)
 
-    def append(self, *entries: E, data_format: int | str = FORMAT) -> None:
+    def append(self, *entries: E, data_format: int = FORMAT) -> None:
         """Create the topic if necessary."""
         admin, headers = self._admin, [(_FORMAT_HEADER, str(data_format).encode())]
         if self.part.topic not in admin.partition_counts():
@@ -154,7 +154,9 @@ class ControlLog(Generic[E]):
             if (offset := message.offset()) < self.next_offset:  # `read` has overtaken `poll`.
                 continue
             if found := dict(message.headers() or ()).get(_FORMAT_HEADER):
-                check_format(found.decode(errors="replace"), f"topic {self.part.topic}")
+                check_format(
+                    found.decode(errors="replace"), f"topic {self.part.topic}", EXTENDED_FORMAT
+                )
             try:
                 self.take(offset, self._codec.decode(message.value() or b"", type=self._kind))
             except msgspec.DecodeError as error:

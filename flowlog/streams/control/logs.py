@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from flowlog.streams.dead_letters import Entry, ReplayLog
-from flowlog.streams.formats import PARTLY_BUILT
+from flowlog.streams.formats import EXTENDED_FORMAT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import Definition
@@ -34,6 +34,10 @@ class VersionLog(ControlLog[Versions]):
         """Append an entry; return whether it took effect."""
         self.append(entry)
         return self.refresh() == entry
+
+    def lock_out_earlier_releases(self) -> None:
+        """Every release follows this log, where an entry with the number 0 changes no version."""
+        self.append(Versions(), data_format=EXTENDED_FORMAT)
 
 
 class LetterLog(ControlLog[Entry]):
@@ -70,7 +74,7 @@ def record_definition(
 
 
 def mark_partly_built(admin: Admin, app: str) -> None:
-    """Have workers of earlier releases refuse this version; see `PARTLY_BUILT`."""
+    """Have workers of earlier releases refuse this version; see `EXTENDED_FORMAT`."""
     ControlLog(admin, definition_topic(app), Definition).append(
-        Definition(), data_format=PARTLY_BUILT
+        Definition(), data_format=EXTENDED_FORMAT
     )

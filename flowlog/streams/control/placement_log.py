@@ -5,9 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.formats import REPARTITIONED
 from flowlog.streams.ports import Admin, AdminTransaction
-from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.names import name_and_version, placement_topic
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import with_placement
@@ -42,11 +40,8 @@ class PlacementLog(ControlLog[PlacementEntry]):
         self.splits: dict[Partition, int] = {}
 
     def prepare(self) -> None:
-        """Create the log, and lock out the releases that would ignore it.
-
-        Every release reads the version log, where an entry with the number 0 changes nothing.
-        """
-        self._versions.append(Versions(), data_format=REPARTITIONED)
+        """Create the log, and lock out the releases that would ignore it."""
+        self._versions.lock_out_earlier_releases()
         self.append(PlacementEntry())
 
     def write(self, transaction: AdminTransaction, entry: PlacementEntry) -> None:

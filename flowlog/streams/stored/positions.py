@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from flowlog.streams.formats import FORMAT, UNNUMBERED, WALKING_FORMAT, check_format
+from flowlog.streams.formats import EXTENDED_FORMAT, FORMAT, UNNUMBERED, check_format
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 from .erasures import NO_ERASURE, ErasureProgress
@@ -205,7 +205,7 @@ def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
     number = (
-        WALKING_FORMAT
+        EXTENDED_FORMAT
         if position.walks or position.migrations or position.erasure.number
         else FORMAT
     )
@@ -227,7 +227,7 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
         check_format(
             msgspec.json.decode(metadata, type=_Numbered).format,
             "the app's last commit",
-            WALKING_FORMAT,
+            EXTENDED_FORMAT,
         )
         position = msgspec.json.decode(metadata, type=TaskPosition)
         if not position.definition:
