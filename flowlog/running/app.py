@@ -35,6 +35,10 @@ class App(DeclaredApp):
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.
         replication_factor: of the topics that the app creates; the broker's default if None.
+        accept_missing_input: the names of topics from which a backfill may compute results, although
+            records have expired or were compacted.
+        accept_grown_input: the names of topics whose keys new state may use, although their old
+            records were written to fewer partitions.
         registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
     """
 

@@ -141,3 +141,12 @@ def kept_table_queried(table: str) -> StateError:
         code="CANNOT_REBUILD",
         hint=f"recompute that table too: add --table {table}",
     )
+
+
+def input_missing(topic: str, reason: str, remedy: str) -> StateError:
+    """For a worker that would compute results from a topic that has lost records."""
+    return StateError(
+        reason,
+        code="INPUT_MISSING",
+        hint=f'{remedy}; or add accept_missing_input=["{topic}"] to fl.App, to use what is left',
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from types import UnionType
@@ -96,6 +97,8 @@ class DeclaredApp:
         future_start: bool = True,
         replication_factor: int | None = None,
         registry: str | Registry | None = None,
+        accept_missing_input: Collection[str] = (),
+        accept_grown_input: Collection[str] = (),
     ) -> None:
         if processing not in ("exactly_once", "at_least_once"):
             raise ConfigError(
@@ -121,6 +124,8 @@ class DeclaredApp:
                 f"replication_factor={replication_factor!r}", hint="1, 2, 3 and so on"
             )
         self.replication_factor = replication_factor
+        self._accepted_missing = _topic_names(accept_missing_input)
+        self._accepted_grown = _topic_names(accept_grown_input)
         self._registry = RegistryLink(registry)
         self._rekeyed_tables: dict[str, FoldNode] = {}
         self._roots: dict[str, Root] = {}
@@ -1032,7 +1037,7 @@ class DeclaredApp:
             for table in self._topic_tables:
                 self._table_of(table._topic)
             regroup_changes([*self._roots.values(), *self._patterns.values()])
-            self._topology = compile_topology(
+            compiled = compile_topology(
                 application_id(self.name, self.version),
                 [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
                 on_error=self.on_error,
@@ -1041,6 +1046,11 @@ class DeclaredApp:
                 time_rules=self._time_rules,
                 resources=self._resources,
                 connectors=list(self._connectors.values()),
+            )
+            self._topology = replace(
+                compiled,
+                accepted_missing=self._accepted_missing,
+                accepted_grown=self._accepted_grown,
             )
         return self._topology
 
@@ -1302,3 +1312,7 @@ class DeclaredApp:
                 hint="read it as a table, and its changes with @app.stream(table)",
             )
         return root
+
+
+def _topic_names(names: Collection[str]) -> frozenset[str]:
+    return frozenset([names] if isinstance(names, str) else names)

@@ -22,6 +22,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .creating import RECHECK_AFTER_S, wait_for_ids
 from .history_checks import history_problems, retention_risks, unpassed_histories
+from .input_checks import input_problems
 from .logs import read_definitions, record_definition
 from .matches import may_pass
 from .new_failures import prepare_failure_topic
@@ -58,6 +59,8 @@ class AppTopics:
         """Check that the app fits what it has stored, create its missing topics, and log its definition."""
         inventory = check_start(admin, topology)
         for problem in history_problems(admin, topology, is_live=is_live):
+            raise problem
+        for problem in input_problems(admin, topology, inventory) if is_live else ():
             raise problem
         self.counts = prepare_topics(admin, topology, partitions=partitions)
         """The partition counts; updated in place."""

@@ -197,7 +197,7 @@ def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventor
     down_ms = admin.clock.now_ms() - last_ms
     tables = topology.table_topics()
     for topic in sorted(tables & inventory.tables & inventory.partition_counts.keys()):
-        if not last_ms or down_ms < _deletes_kept_ms(admin, topic):
+        if not last_ms or down_ms < deletes_kept_ms(admin, topic):
             continue
         ends = admin.end_offsets(admin.partitions([topic]))
         read = _offsets_of(admin, topology.app)
@@ -214,7 +214,8 @@ def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventor
             )
 
 
-def _deletes_kept_ms(admin: Admin, topic: str) -> float:
+def deletes_kept_ms(admin: Admin, topic: str) -> float:
+    """How long compaction leaves a delete in the topic."""
     settings = admin.topic_settings(topic)
     is_compacted = "compact" in settings.get("cleanup.policy", "compact")
     return int(settings.get("delete.retention.ms") or DELETES_KEPT_MS) if is_compacted else inf

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from flowlog.base.text_values import plural
 from flowlog.client.offsets import OffsetRange, Partition
@@ -13,6 +13,9 @@ from flowlog.streams.stored.versions import MissedRange
 from flowlog.streams.topology.build_scope import steps_off
 from flowlog.streams.topology.topology import Topology
 
+from .input_checks import LOST_DELETES, keyed_inputs, split_keys
+from .input_growth import InputGrowth, find_growth
+
 
 @dataclass(frozen=True, slots=True)
 class InputFacts:
@@ -20,11 +23,13 @@ class InputFacts:
 
     policies: each topic's `cleanup.policy`.
     read: the version's committed offsets, if it goes on from them.
+    grown: the topics that have grown, if it reads them from the start.
     """
 
     ranges: Mapping[Partition, OffsetRange]
     policies: Mapping[str, str]
     read: Mapping[Partition, int]
+    grown: Mapping[str, InputGrowth] = field(default_factory=dict)
 
     def missed(self, topics: Collection[str]) -> Iterator[MissedRange]:
         """The deleted offsets of these topics that the version has not read."""
@@ -44,8 +49,10 @@ def survey_input(admin: Admin, topology: Topology, *, resumes: bool) -> InputFac
     ranges = admin.offset_ranges(admin.partitions(topics))
     policies = {topic: admin.topic_settings(topic).get("cleanup.policy", "") for topic in topics}
     commits = admin.commits(topology.app) if resumes else ()
+    keyed = () if resumes else sorted(keyed_inputs(topology) | topology.table_topics())
+    grown = {topic: growth for topic in keyed if (growth := find_growth(admin, topic))}
     return InputFacts(
-        ranges, policies, {Partition(x.topic, x.partition): x.offset for x in commits}
+        ranges, policies, {Partition(x.topic, x.partition): x.offset for x in commits}, grown
     )
 
 
@@ -67,6 +74,14 @@ def input_gaps(topology: Topology, kept: Collection[str], facts: InputFacts) -> 
             yield f"up to {plural(deleted, 'record')} of {topic} expired or got deleted"
         elif "compact" in policy and not is_table and facts.records_to_read(topic):
             yield f"{topic} is compacted, so it may have only each key's last record"
+        elif topic in facts.grown and facts.grown[topic].may_lack_deletes:
+            yield LOST_DELETES.format(topic)
+
+
+def refuse_split_keys(topology: Topology, kept: Collection[str], facts: InputFacts) -> None:
+    """Raises StateError, INPUT_GROWN, if a recomputed store would have a key in two tasks."""
+    for topic in sorted(keyed_inputs(topology, steps_off(topology, kept)) & facts.grown.keys()):
+        raise split_keys(topic, sum(part.topic == topic for part in facts.ranges), has_state=True)
 
 
 def refuse_gaps(gaps: Collection[str]) -> None:

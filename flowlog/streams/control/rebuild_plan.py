@@ -30,7 +30,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology, internal_pa
 from .carried_letters import LetterCarrier
 from .inventory import Inventory
 from .letters import refuse_unsent_commands
-from .rebuild_input import InputFacts, history_topics, input_gaps, refuse_gaps
+from .rebuild_input import InputFacts, history_topics, input_gaps, refuse_gaps, refuse_split_keys
 from .resync import correction_gaps
 from .state_changes import event_problems
 
@@ -135,6 +135,7 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
             hint="replay or drop them first",
             try_command=f"flowlog dlq list {app} --step {deferred[0].step}",
         )
+    refuse_split_keys(topology, kept, facts.input)
     gaps = list(input_gaps(topology, kept, facts.input))
     refuse_gaps(() if options.accepts_missing_input else gaps)
     if not followed:

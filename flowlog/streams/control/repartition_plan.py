@@ -59,7 +59,8 @@ class RepartitionPlan:
     @property
     def is_empty(self) -> bool:
         """Whether the app has these partitions already."""
-        is_same = self.facts.topology.placement.partitions == self.move.placement.partitions
+        old, new = self.facts.topology.placement, self.move.placement
+        is_same = old.partitions == new.partitions and set(old.direct) <= set(new.direct)
         return is_same and not self.topics and not self.facts.inventory.is_resetting
 
 

@@ -16,6 +16,7 @@ from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.streams.ports import BATCH_RECORDS, PartitionReader, TopicPart
+from flowlog.streams.refusals import input_missing
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import END_UNKNOWN, TaskPosition
 
@@ -108,7 +109,7 @@ class Backfiller:
         for part, task in tasks.items():
             one, held = task.backfills.pending[0], ranges[Partition(*part)]
             end = held.end if one.end_offset == END_UNKNOWN else min(held.end, one.end_offset)
-            self._warn_of_deleted(task, min(held.start, end))
+            self._note_deleted(task, min(held.start, end))
             if (offset := max(one.offset, held.start)) < end:
                 offsets[part] = offset
                 if not one.offset:
@@ -116,10 +117,18 @@ class Backfiller:
             task.backfills.set_range(offset, end)
         return offsets
 
-    def _warn_of_deleted(self, task: Task, start_offset: int) -> None:
+    def _note_deleted(self, task: Task, start_offset: int) -> None:
         one = task.backfills.pending[0]
         if one.offset < start_offset:
             place, names = Partition(*task.backfills.part), ", ".join(one.targets)
+            topology = self._links.topics.topology
+            if place.topic in topology.stream_topics() - topology.accepted_missing:
+                raise input_missing(
+                    place.topic,
+                    f"offsets {one.offset} to {start_offset - 1} of {place} were deleted before the"
+                    f" backfill of {names} had read them",
+                    "remove the new table or sink",
+                )
             log.warning(_DELETED, task.app, one.offset, start_offset - 1, place, names)
             task.backfills.note_deleted(start_offset)
 
@@ -135,7 +144,7 @@ class Backfiller:
             return
         if (messages[0].offset() if messages else seen_end) > one.offset + 1:  # 1: a marker
             start_offset = self._links.admin.offset_ranges([place])[place].start
-            self._warn_of_deleted(task, min(start_offset, one.end_offset))
+            self._note_deleted(task, min(start_offset, one.end_offset))
         offset = max(seen_end, messages[-1].offset() + 1 if messages else 0)
         count = bisect_left(messages, one.end_offset, key=lambda message: message.offset())
         with self._steps.calling(task):

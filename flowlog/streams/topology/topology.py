@@ -209,6 +209,7 @@ class Topology:
     matches: the partitions that it reads through patterns; none until `with_matches`.
     placement: the default until `with_placement`.
     off: the steps that do not run, because the version is being built; see `build_scope`.
+    accepted_missing, accepted_grown: the app's `accept_missing_input` and `accept_grown_input`.
     """
 
     app: str
@@ -228,6 +229,8 @@ class Topology:
     resources: tuple[DeclaredResource, ...] = ()
     connectors: tuple[DeclaredConnector, ...] = ()
     off: frozenset[Node] = frozenset()
+    accepted_missing: frozenset[str] = frozenset()
+    accepted_grown: frozenset[str] = frozenset()
 
     def for_tests(self, fakes: Fakes | None = None) -> Topology:
         """The topology as `app.test()` runs it. Raises as `with_fakes`."""

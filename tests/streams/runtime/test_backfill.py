@@ -290,7 +290,7 @@ def test_aborted_records_stay_out_and_deleted_ones_are_reported(caplog):
     world.settle()
     world.step(50)  # An idle task commits the offset after the marker.
     world.cluster.log("numbers", partition).start_offset = 2
-    world.deploy(shop("counts"))
+    world.deploy(shop("counts", accept_missing_input=["numbers"]))
     with caplog.at_level(logging.WARNING):
         world.settle()
     assert world.served("counts") == {"a": 3}
@@ -753,6 +753,6 @@ def test_a_new_sink_gets_the_earlier_events():
 def test_compacted_input_is_reported(caplog):
     world = Shop(count=3)
     world.cluster.settings["numbers"]["cleanup.policy"] = "compact"
-    world.deploy(shop("counts"))
+    world.deploy(shop("counts", accept_missing_input=["numbers"]))
     world.settle()
     assert "is compacted, so the backfill of counts" in caplog.text
