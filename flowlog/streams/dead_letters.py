@@ -149,6 +149,8 @@ class Letter:
     @property
     def identity(self) -> str:
         """Its name in the log. The time tells it from a letter of a topic that was deleted."""
+        if held := self.field("held"):  # Several processes may write it after a switch.
+            return f"{self.field('switch')}-{held}"
         record = self.record
         return f"{record.topic}-{record.partition}-{record.offset}@{record.timestamp_ms}"
 
@@ -258,15 +260,15 @@ def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) 
 
     `app`: the name without a version.
     """
-    found = []
+    found: dict[str, Letter] = {}
     for record in sorted(records, key=lambda one: (one.timestamp_ms, one.partition, one.offset)):
         place = f"{record.partition}-{record.offset}"
         letter = Letter(
             place if record.topic == dlq_topic(app) else f"{record.topic}-{place}", record
         )
         if name_and_version(letter.app or app)[0] == app:
-            found.append(replays.applied_to(letter))
-    return found
+            found.setdefault(letter.identity, replays.applied_to(letter))
+    return list(found.values())
 
 
 def select(

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
+from flowlog.client.offsets import Partition
 from flowlog.streams.dead_letters import Letter, StepInput
 from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.failures import record_of
@@ -16,9 +17,11 @@ from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange
 from flowlog.streams.topology.build_scope import steps_from, steps_off
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.nodes import Node, source_topics
 from flowlog.streams.topology.replay import steps_done
 from flowlog.streams.topology.topology import Topology
+
+from .rebuild_input import InputFacts
 
 
 class LetterCarrier:
@@ -131,6 +134,21 @@ class LetterCarrier:
         return all(
             steps_done(self._topology, one, given.counted, False) is not None for one in steps
         )
+
+    def may_be_missed(self, letter: Letter, facts: InputFacts) -> bool:
+        """Whether it is unknown if a build with incomplete input has read the letter's record."""
+        is_recomputed = bool(self._stores_from(letter) - self._kept)
+        if letter.obstacle or not letter.origin or not is_recomputed or self._is_missed(letter):
+            return False
+        topic, number, offset = letter.origin
+        streams = self._topology.stream_topics()
+        compacted = {name for name in streams if "compact" in facts.policies.get(name, "")}
+        if (held := facts.ranges.get(Partition(topic, number))) is not None:
+            return topic in compacted or (topic in streams and offset < held.start)
+        # A record in a repartition topic does not name its place in the input.
+        expired = streams & {part.topic for part, one in facts.ranges.items() if one.start}
+        inputs = {name for step in self.steps_of(letter) for name in source_topics(step)}
+        return not inputs.isdisjoint(compacted | expired)
 
     def _is_missed(self, letter: Letter) -> bool:
         at = letter.origin

@@ -27,6 +27,7 @@ from .carried_letters import LetterCarrier
 from .control_log import SETTINGS
 from .creating import create
 from .letters import READ_AGAIN, AppLetters, refuse_unsent_commands
+from .rebuild_input import survey_input
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
@@ -136,6 +137,7 @@ class BuildFailures:
             for part, one in _ranges(admin, failure_topic(topology.app)).items()
             if one.start > self._start
         ]
+        self._passed = [one for one in self._open if one.input and one.identity not in again]
         partitions = admin.partition_counts()
         self._carried = {
             one.identity: self._carrier.carried(one, again.get(one.identity), partitions)
@@ -164,6 +166,17 @@ class BuildFailures:
                     " processed: its results cannot be written without counting the record twice",
                     f"replay or drop that step's letters now (flowlog dlq list {self._store.app}"
                     f" --step {one.step}); or rebuild again, which leaves their records to a replay",
+                )
+
+    def refuse_uncertain_letters(self) -> None:
+        """Raises StateError if a letter's record may be among the input that the build has missed."""
+        facts = survey_input(self._admin, self._topology, resumes=True)
+        for one in self._passed:
+            if self._carrier.may_be_missed(one, facts):
+                raise switch_blocked(
+                    f"the record of dead letter {one.id}, of {one.step}, may be among the missing"
+                    " input: after the switch, its replay could count it twice or not at all",
+                    "first have a worker replay the letters, or drop them",
                 )
 
     def prepare_switch(self, switch: str) -> int:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +24,7 @@ from flowlog.streams.topology.names import application_id, failure_topic, reset_
 
 from .inventory import Inventory, state_folders, take_inventory
 from .logs import VersionLog
+from .new_failures import release_letters
 from .reset import delete_resources
 from .resync import ResyncLog, request_resyncs, unfinished_partitions
 
@@ -31,6 +33,7 @@ log: Final = logging.getLogger("flowlog.streams.versions")
 LEAVE_S: Final = 60.0
 POLL_S: Final = 0.3
 RETRY_S: Final = 60.0
+RELEASE_S: Final = 30.0
 
 
 def request_corrections(admin: Admin, app: str, versions: Versions) -> None:
@@ -93,6 +96,29 @@ def delete_previous(admin: Admin, app: str, versions: Versions) -> None:
         delete_version(admin, inventory, {*previous.topics, *inventory.named_topics})
         while (versions := entries.refresh()).previous == begun.previous:
             entries.propose(versions.then(previous=None))
+
+
+class LetterRelease:
+    """A worker writes the letters of a switch's accepted failures, if the command has not done it in time."""
+
+    def __init__(self, admin: Admin, app: str) -> None:
+        """`app`: the worker's application id."""
+        self._admin, self._app = admin, app
+        self._due_s = admin.clock.monotonic_s() + RELEASE_S
+
+    def maybe_release(self, versions: Versions) -> None:
+        """Call it while the version is live."""
+        previous = versions.previous
+        if versions.replaced and previous and self._admin.clock.monotonic_s() >= self._due_s:
+            self._due_s = inf
+            self._admin.in_background(lambda: self._release(previous.switch))
+
+    def _release(self, switch: str) -> None:
+        try:
+            release_letters(self._admin, self._app, switch)
+        except FlowlogError as error:
+            self._due_s = self._admin.clock.monotonic_s() + RETRY_S
+            log.error("the accepted failures have no dead letters yet: %s", error, extra=RARELY)
 
 
 class VersionExpiry:

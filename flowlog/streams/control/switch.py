@@ -95,6 +95,8 @@ class VersionSwitch:
         if not options.accepts_failures:
             failures.refuse_new()
         failures.refuse_lost_results()
+        if options.accepts_missing_input or versions.missed:
+            failures.refuse_uncertain_letters()
         if not options.accepts_pending and (found := "; ".join(self._pending.differences())):
             raise switch_blocked(
                 found,

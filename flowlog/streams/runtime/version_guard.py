@@ -24,7 +24,11 @@ from flowlog.client.permissions import grant_app_command
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.app_topics import AppTopics
 from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.previous_version import VersionExpiry, request_corrections
+from flowlog.streams.control.previous_version import (
+    LetterRelease,
+    VersionExpiry,
+    request_corrections,
+)
 from flowlog.streams.control.rebuild_plan import reads_what_it_writes, wall_clock_steps
 from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.ports import (
@@ -163,6 +167,7 @@ class VersionGuard:
         self._followed_request = 0
         """The drain request during which these were fetched."""
         self._expiry = VersionExpiry(admin, self._app)
+        self._letters = LetterRelease(admin, topology.app)
         self._role = VersionRole()
         self._applied_versions: Versions | None = None
         self._draining_since_s = 0.0
@@ -272,6 +277,7 @@ class VersionGuard:
             log.warning("cannot check topic %s: %s", self._log.part.topic, error, extra=RARELY)
         self._update_role()
         if self._role.is_live:
+            self._letters.maybe_release(self._log.versions)
             self._expiry.maybe_delete(self._log.versions)
         if self._version == self._log.versions.next:
             self._follow()
