@@ -76,6 +76,12 @@ _SWITCH_OPTIONS = (
         is_flag=True,
         help="Switch even if the versions have different timers or open sessions.",
     ),
+    click.option(
+        "--accept-stale-rows",
+        "accepts_stale_rows",
+        is_flag=True,
+        help="Switch even if a sink's target keeps windows of the old size, or keys of the old kind.",
+    ),
 )
 _keep_option = click.option(
     "--keep",

@@ -53,7 +53,7 @@ from .rebuild_plan import (
     RebuildPlan,
     plan_rebuild,
 )
-from .resync import wait_for_resyncs
+from .resync import refuse_stale_rows, wait_for_resyncs
 from .switch import VersionSwitch
 
 POLL_INTERVAL_S: Final = 0.3
@@ -120,7 +120,10 @@ class Rebuild:
         own = take_inventory(admin, topology.app, topology)
         found = survey_input(admin, topology, resumes=self.options.kind != "rebuild")
         facts = RebuildFacts(versions, inventory, followed, letters, state, own, found)
-        return plan_rebuild(topology, facts, self.options)
+        plan = plan_rebuild(topology, facts, self.options)
+        if not self.options.accepts_stale_rows:
+            refuse_stale_rows(admin, topology, inventory)
+        return plan
 
     @contextmanager
     def apply(

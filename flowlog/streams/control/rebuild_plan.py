@@ -63,6 +63,7 @@ class RebuildOptions:
     accepts_failures: bool = False
     accepts_missing_input: bool = False
     accepts_pending: bool = False
+    accepts_stale_rows: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,9 +16,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.positions import ResyncStep, TaskPosition
 from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
+from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.definition import Definition, StoreDefinition, define
 from flowlog.streams.topology.names import changelog_topic, resync_topic
 from flowlog.streams.topology.nodes import StoreNode
@@ -26,8 +28,11 @@ from flowlog.streams.topology.nodes.folds import CLOSES_AFTER
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.state_forms import window_of_form
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.keys import START_BYTES
+from flowlog.streams.windows.kinds import GridWindow
 
 from .control_log import ControlLog
+from .input_growth import first_records
 from .inventory import Inventory
 
 POLL_S: Final = 0.2
@@ -135,6 +140,41 @@ def correction_gaps(topology: Topology, earlier: Inventory) -> Iterator[str]:
             yield f"{node.name} has another kind of keys, so its old rows are not deleted from {topics}"
         elif table.has_other_windows:
             yield f"windows that are past the retention of {node.name} keep their old size in {topics}"
+
+
+def refuse_stale_rows(admin: Admin, topology: Topology, earlier: Inventory) -> None:
+    """Raises StateError, CANNOT_REBUILD, if a sink's target would mix two kinds of keys or windows."""
+    now = define(topology, {})
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        node, topic = sink.table, sink.topic.name
+        if not node or node.name not in earlier.tables or topic not in output_topics(node):
+            continue
+        table = _earlier_table(node, now, earlier)
+        if table is None and any(admin.end_offsets(admin.partitions([topic])).values()):
+            rows = "the rows with the old kind of keys"
+        elif table and table.has_other_windows and _has_expired_rows(admin, topic, node, earlier):
+            rows = f"windows of the old size, which are past the retention of {node.name}"
+        else:
+            continue
+        raise StateError(
+            f"the target of sink {sink.name} would keep {rows}",
+            code="CANNOT_REBUILD",
+            hint="give the sink a new name= and an empty target; or pass --accept-stale-rows",
+        )
+
+
+def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Inventory) -> bool:
+    """Whether a sink may have had windows that the new table does not keep."""
+    window = node.window or node.window_of_rows
+    held = admin.offset_ranges(admin.partitions([topic])).values()
+    if window is None or any(one.start for one in held):
+        return bool(held)
+    times = (one.stream_time_ms for one in _last_positions(earlier.positions, node.name).values())
+    limit_ms = max(times, default=-1) - window.retention_ms
+    every_ms = window.every_ms if isinstance(window, GridWindow) else 1
+    keys = (key for key, _, _ in first_records(admin, topic) if key)
+    starts = (int.from_bytes(key[-START_BYTES:]) for key in keys)
+    return any(start_ms - start_ms % every_ms <= limit_ms for start_ms in starts)
 
 
 def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> EarlierTable | None:
