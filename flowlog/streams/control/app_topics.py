@@ -16,14 +16,14 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, Committed
 from flowlog.streams.refusals import replaced
 from flowlog.streams.topology.definition import Definition, define
-from flowlog.streams.topology.names import failure_topic
+from flowlog.streams.topology.names import failure_topic, name_and_version
 from flowlog.streams.topology.row_paths import migrations_id
 from flowlog.streams.topology.topology import Topology
 
 from .creating import RECHECK_AFTER_S, wait_for_ids
 from .history_checks import history_problems, retention_risks, unpassed_histories
 from .input_checks import input_problems
-from .logs import read_definitions, record_definition
+from .logs import VersionLog, read_definitions, record_definition
 from .matches import may_pass
 from .new_failures import prepare_failure_topic
 from .start_checks import check_partition_counts
@@ -84,6 +84,10 @@ class AppTopics:
         self.may_migrate = bool(self.migrations_id) and (
             not inventory.positions or is_migrating(topology, inventory.positions)
         )
+        has_sinks = any(one.kind == "sink" and one.is_table for one in topology.connectors)
+        if self.may_migrate and inventory.positions and has_sinks:
+            # A worker that has only a sink reads no commit, and so would not see their format.
+            VersionLog(admin, name_and_version(topology.app)[0]).lock_out_earlier_releases()
         self._definitions: dict[str, Definition | None] = {
             one.id: one for one in (*inventory.definitions, definition)
         }

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from msgspec.structs import replace
 
 from flowlog.client.offsets import Partition
+from flowlog.client.topics import ids_differ
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress, InputEnds
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.names import erasure_topic
+from flowlog.streams.topology.names import erasure_topic, name_and_version
 
 from .control_log import ControlLog
 from .event_secrets import destroy_secrets
+from .logs import VersionLog
 
 
 class ErasureLog(ControlLog[Erasure | ErasureCut]):
@@ -23,6 +25,7 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         kinds: Any = Erasure | ErasureCut
         super().__init__(admin, erasure_topic(app), kinds, refuses_hidden=refuses_hidden)
+        self._versions = VersionLog(admin, name_and_version(app)[0])
         self.requests: list[Erasure] = []
         self.cuts: list[ErasureCut] = []
 
@@ -40,6 +43,12 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
     def forget(self) -> None:
         self.requests, self.cuts = [], []
 
+    def cuts_in(self, topic: str, topic_id: str) -> Iterator[tuple[Erasure, dict[int, int]]]:
+        """The finished erasures, oldest first, each with its offsets in this topic."""
+        for request, cut in zip(self.requests, self.cuts, strict=False):
+            if topic in cut.ends and not ids_differ(cut.ends[topic][0], topic_id):
+                yield request, dict(enumerate(cut.ends[topic][1]))
+
     def finish(self, request: Erasure, paused_at: InputEnds) -> None:
         """Destroy the key's secrets, and append the cut. All tasks have paused at these offsets."""
         earlier = [one for one in self.requests if one.number < request.number]
@@ -52,6 +61,8 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
             asked_id, asked = ends.get(topic, ("", ()))
             least = dict(enumerate(asked)) if asked_id == topic_id else {}
             ends[topic] = topic_id, tuple(max(at, least.get(n, 0)) for n, at in enumerate(offsets))
+        # A reset deletes the commits, which also show that this log must exist.
+        self._versions.lock_out_earlier_releases(erasure=request.number)
         self.append(ErasureCut(request.number, self._admin.clock.now_ms(), ends))
 
 

@@ -60,7 +60,8 @@ def apply_forget(
     """
     request = _checked(admin, topology, plan.request)
     log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
-    ends = admin.end_offsets(admin.partitions(_inputs(admin, topology)))
+    positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]
+    ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
     request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
     log.append(request)
     dropped_count, reported = drop_erased_letters(admin, topology, request, waits=False), ""

@@ -84,13 +84,15 @@ def _topics(
                 topic,
                 f"for ever: the key, times, command ids and encrypted values{plain}",
             )
-        elif topic in existing:
-            until = kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
+        elif kind == "sink topic":
+            keep = to_text(next(one.keep_ms for one in sinks if one.topic.name == topic))
             yield (
                 kind,
                 topic,
-                until + ", unless the sink trims them sooner" * (kind == "sink topic"),
+                f"until {keep} (keep=) after the sink has written their whole segment",
             )
+        elif topic in existing:
+            yield kind, topic, kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
     for node in affected:
         if node.window or node.window_of_rows:
             yield from (
@@ -110,7 +112,7 @@ def _other_places(topology: Topology, request: Erasure) -> Iterator[tuple[str, s
     for topic in (one for one in topology.internal_topics if one.kind == "repartition"):
         yield "repartition", topic.name, "until the workers have trimmed their whole segment"
     for source in (one for one in topology.connectors if one.kind == "source"):
-        yield "source", source.name, f"{_BY_HAND}; what the source reads again counts as new"
+        yield "source", source.name, f"{_BY_HAND}; a copy that the source reads later counts as new"
     for version in request.others:
         yield "kept version", version, "until it is deleted; a rollback erases the key there first"
     yield "files", "state folders", "until RocksDB compacts them, or you delete the folders"

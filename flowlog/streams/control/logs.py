@@ -23,9 +23,11 @@ class VersionLog(ControlLog[Versions]):
         """`app`: the name without a version."""
         super().__init__(admin, f"{app}.versions", Versions, refuses_hidden=refuses_hidden)
         self.versions = Versions()
+        self.last_erasure = 0
 
     def take(self, offset: int, entry: Versions) -> None:
         self.versions = self.versions.take(entry)
+        self.last_erasure = max(self.last_erasure, entry.erasure)
 
     def refresh(self) -> Versions:
         return self.read().versions
@@ -35,9 +37,9 @@ class VersionLog(ControlLog[Versions]):
         self.append(entry)
         return self.refresh() == entry
 
-    def lock_out_earlier_releases(self) -> None:
+    def lock_out_earlier_releases(self, *, erasure: int = 0) -> None:
         """Every release follows this log, where an entry with the number 0 changes no version."""
-        self.append(Versions(), data_format=EXTENDED_FORMAT)
+        self.append(Versions(erasure=erasure), data_format=EXTENDED_FORMAT)
 
 
 class LetterLog(ControlLog[Entry]):

@@ -26,6 +26,8 @@ from flowlog.streams.topology.topology import Topology
 
 from .connector_log import ConnectorLog, SinkMoved
 from .creating import ids_of
+from .erasure_log import ErasureLog
+from .forget_plan import is_affected
 from .logs import VersionLog
 from .resync import POLL_S, request_resyncs, wait_for_resyncs
 from .sink_starts import SinkPartition, read_sink_commits, run_of, start_of, survey_sink
@@ -39,6 +41,7 @@ class SinkRepairFacts:
 
     app: the application id of the live version.
     can_empty: the sink can delete the target's rows, and no other sink has written any.
+    erased_ends: the topic's end offsets after each erasure in the sink's table.
     """
 
     sink: DeclaredSink
@@ -48,6 +51,7 @@ class SinkRepairFacts:
     is_compacted: bool
     can_empty: bool
     has_workers: bool
+    erased_ends: Sequence[Mapping[int, int]] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +96,11 @@ def open_for_repair(
             is_compacted="compact" in admin.topic_settings(topic).get("cleanup.policy", ""),
             can_empty=isinstance(writer, RepairableWriter) and writer.may_start_over(),
             has_workers=bool(admin.members(sink.group)),
+            erased_ends=[
+                ends
+                for request, ends in ErasureLog(admin, sink.app).read().cuts_in(topic, topic_id)
+                if sink.table and is_affected(sink.table, request.tables)
+            ],
         )
         yield writer, facts
 
@@ -115,6 +124,7 @@ def plan_repair(
         if not accepts_gap and (table is None or gaps or any(one.reset for one in parts)):
             raise _not_empty(sink, "cannot delete the rows that its target has")
         starts = {number: one.commit.offset for number, one in now.items() if one.problem}
+        _refuse_skipped_erasures(facts, starts)
     elif facts.has_workers and not facts.can_empty and table is None:
         raise _not_empty(sink, "is running, so its target may not be empty any more")
     elif table is not None and table.window is None and table.window_of_rows is None:
@@ -135,6 +145,17 @@ def plan_repair(
     return SinkRepair(
         facts, move, starts_over and facts.can_empty, table.name if table else "", gaps
     )
+
+
+def _refuse_skipped_erasures(facts: SinkRepairFacts, starts: Mapping[int, int]) -> None:
+    for one in (one for one in facts.partitions if one.position is not None):
+        erased_end = max((ends.get(one.number, 0) for ends in facts.erased_ends), default=0)
+        if (one.position or 0) % GENERATION_SIZE < min(erased_end, starts.get(one.number, 0)):
+            raise StateError(
+                f"the target of sink {facts.sink.name} is older than an erasure, and would keep the erased rows",
+                code="CANNOT_RESYNC",
+                hint="stop the workers, delete the sink's rows from the target, and add --emptied",
+            )
 
 
 def _last_generation(part: SinkPartition) -> int:

@@ -6,7 +6,7 @@ While tasks move, a partition may have no owner; the query is then retried until
 from __future__ import annotations
 
 import time
-from functools import partial
+from functools import cache, partial
 from typing import Final, Protocol
 
 import msgspec
@@ -15,6 +15,7 @@ from flowlog.client.topics import ids_differ
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.errors import NotHereError, StoreClosedError, TableMovingError
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.row_paths import retired_types, row_types
 from flowlog.streams.topology.topology import SubTopology, TaskId
 from flowlog.web.client import open_request
 
@@ -37,6 +38,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
         the address.
     stale_ok: whether a standby may serve the query.
     partition_count: how many partitions the sender believes the table to have; 0 in earlier releases.
+    types, retired: the `row_types` and `retired_types` of the sender's code.
     """
 
     app: str
@@ -45,6 +47,8 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     query: Query = msgspec.field(name="question")
     stale_ok: bool = False
     partition_count: int = 0
+    types: frozenset[tuple[str, str]] = frozenset()
+    retired: frozenset[tuple[str, str]] = frozenset()
 
 
 class QueryHost(TaskHost, Protocol):
@@ -84,6 +88,7 @@ class RoutedTables(LocalTables):
     def __init__(self, worker: QueryHost) -> None:
         super().__init__(worker)
         self._worker = worker
+        self._types_of = cache(lambda node: (row_types(node), retired_types(node)))
 
     @property
     def bootstrap(self) -> str:
@@ -101,12 +106,16 @@ class RoutedTables(LocalTables):
             raise NotHereError(
                 f"this is a worker of {self._worker.topology.app}, not {request.app}"
             )
-        sub_topology, _ = self.node(request.query.table)
+        sub_topology, node = self.node(request.query.table)
         if ids_differ(request.topic_id, self._topic_id(sub_topology)):
             raise NotHereError(f"this worker of {request.app} is connected to another cluster")
         count = self._worker.partition_count(sub_topology)
         if self._worker.topology.placement.number and request.partition_count != count:
             raise NotHereError(f"{request.app} was repartitioned, which its client does not know")
+        types, retired = self._types_of(node)
+        if request.types & retired or request.retired & types or (retired and not request.types):
+            older = "worker" if request.retired & types else "client"
+            raise NotHereError(f"{node.name} is migrated: restart the {older} with the new code")
         try:
             return self._read_own(request.query, request.partition, stale_ok=request.stale_ok)
         except NotHereError:
@@ -208,7 +217,7 @@ class RoutedTables(LocalTables):
         left_s: float,
     ) -> Page | str:
         """A page from the owner or from a remote standby, or the reason for failure."""
-        sub_topology, _ = self.node(query.table)
+        sub_topology, node = self.node(query.table)
         task_id = TaskId(sub_topology.number, partition)
         owners = self._worker.owners
         if owners.get(task_id) is None:
@@ -221,6 +230,7 @@ class RoutedTables(LocalTables):
             query,
             options.stale_ok,
             partition_count,
+            *self._types_of(node),
         )
         if owner is None:
             found: Page | str = owners.problem or "its owner is not known"

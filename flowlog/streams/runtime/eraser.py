@@ -55,8 +55,9 @@ class Eraser:
         Raises:
             StateError: ERASURES_LOST.
         """
+        committed_number = max((task.erasure.number for task in tasks), default=0)
         try:
-            self._follow(max((task.erasure.number for task in tasks), default=0))
+            self._follow(max(committed_number, self._links.guard.last_erasure))
         except ClientError as error:
             if not is_transient(error):
                 raise
@@ -111,6 +112,9 @@ class Eraser:
         ):
             own = {topic.name for topic in topics.topology.internal_topics}
             offsets = {p: positions[p.topic, p.number].offset for p in parts if p.topic not in own}
+            sinks = (one for one in topics.topology.connectors if one.kind == "sink")
+            if written := admin.partitions([one.topic.name for one in sinks if one.table]):
+                offsets = {**admin.end_offsets(written), **offsets}
             if request in self.log.read().unfinished:
                 self.log.finish(request, input_ends(admin, offsets))
                 self.log.read()

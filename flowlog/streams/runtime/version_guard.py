@@ -197,6 +197,11 @@ class VersionGuard:
         """The last entry of the version log that it has read."""
         return self._log.versions
 
+    @property
+    def last_erasure(self) -> int:
+        """See `Versions.erasure`."""
+        return self._log.last_erasure
+
     def restrict(self, topology: Topology) -> Topology:
         """The topology that the session runs. Call it once, after `check`."""
         self._began_live = self._role.is_live

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 InputEnds = dict[str, tuple[str, tuple[int, ...]]]
-"""By input topic: its id, and an offset for each partition."""
+"""By topic of an input or a connector: its id, and an offset for each partition."""
 
 
 class Erasure(msgspec.Struct, frozen=True, omit_defaults=True, tag="erase"):

@@ -97,6 +97,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     replaced: the previous version, until the command has done its work after the switch; then 0.
     leftover: that version's topics. Earlier releases have no `previous`, and delete these.
     last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
+    erasure: only in an entry with the number 0: an erasure that the erasure log must have.
     """
 
     number: int = 0
@@ -113,6 +114,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     missed: tuple[MissedRange, ...] = ()
     cut: HeldCut | None = None
     previous: PreviousVersion | None = None
+    erasure: int = 0
 
     @property
     def is_rollback(self) -> bool:

@@ -12,6 +12,7 @@ from .fuse import Fuser
 from .nodes import FoldNode, Node, StoreNode
 from .segment import Segment
 from .topology import SubTopology, Topology
+from .type_forms import TypeForm
 
 
 def output_topics(table: StoreNode) -> tuple[str, ...]:
@@ -77,3 +78,20 @@ def migrations_id(topology: Topology) -> str:
     """It stands for the last migration of each table; "" if the app has none."""
     last = sorted((n.name, n.migrations[-1].id) for _, n in topology.stores() if n.migrations)
     return f"{crc32(repr(last).encode()):x}" if last else ""
+
+
+def table_and_parents(table: StoreNode) -> list[StoreNode]:
+    """The table, and those in its task that its rows are computed from."""
+    return [table, *(one for parent in table.tables_read for one in table_and_parents(parent))]
+
+
+def row_types(table: StoreNode) -> frozenset[tuple[str, str]]:
+    """The name and type id of each table whose migration would change the rows of this one."""
+    tables = (one for one in table_and_parents(table) if one.can_migrate)
+    return frozenset((one.name, TypeForm.of(one.state_serde).id) for one in tables)
+
+
+def retired_types(table: StoreNode) -> frozenset[tuple[str, str]]:
+    """Like `row_types`, for the types that the code's migrations replace."""
+    found = {(one.name, x.id) for one in table_and_parents(table) for x in one.migrations}
+    return frozenset(found) - row_types(table)

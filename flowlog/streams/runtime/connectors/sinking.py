@@ -41,6 +41,7 @@ from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
 
 from .bad_rows import NOT_THE_ROW, set_aside
+from .table_rows import TableRowGuard
 from .turn import POLL_S, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
@@ -84,6 +85,7 @@ class _SinkFeeder:
         self._output = output
         self._decode_migrated = sink_decoder(sink.table)
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
+        self._guard = sink.table and TableRowGuard(turn.admin, sink, sink.table, self._topic_id)
         self._commits: dict[int, SinkCommit] = {}
         """Where each partition stands."""
         self._committed: dict[int, SinkCommit] = {}
@@ -211,12 +213,17 @@ class _SinkFeeder:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
         topic, limit = self._sink.topic, self._sink.info.batch_records
         decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
-        migrate = self._decode_migrated
+        migrate, guard = self._decode_migrated, self._guard
+        if guard and messages:
+            guard.check_type(messages[-1])
+        is_erased = guard.is_erased if guard and guard.erased else None
         has_ts = topic.timestamp_of is not None
         rows: list[SinkRow] = []
         begin, base = 0, position_of(self._commits[partition].generation, 0)
         for at, message in enumerate(messages):
             key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
+            if is_erased and is_erased(message):
+                value = None
             try:
                 key = None if key is None else decode_key(key)
                 if value is not None:

@@ -8,6 +8,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from flowlog.client.topics import ids_differ
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connection.sending import encode_checked
@@ -19,6 +20,8 @@ from flowlog.streams.connectors.protocols import (
     SourceRun,
 )
 from flowlog.streams.control.connector_log import note_history_end
+from flowlog.streams.control.creating import ids_of
+from flowlog.streams.control.erasure_log import ErasureLog
 from flowlog.streams.control.type_log import SourceTypePublisher
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
@@ -85,12 +88,28 @@ class _SourceWriter:
             yield from self._read({}, endpoint)
             return
         positions = self._positions.read_until(self._claim())
+        if not positions:
+            self._refuse_erased_records()
         try:
             yield from self._read(positions, endpoint)
         except ConnectorError:
             if self._opened_s is None:  # If a successor has outdated the positions, this fails.
                 self._claim()
             raise
+
+    def _refuse_erased_records(self) -> None:
+        """Records that it reads again would get new offsets, and count as new."""
+        admin, topic = self._turn.admin, self._source.positions_topic
+        for last in ErasureLog(admin, self._source.app).read().requests[-1:]:
+            if topic in last.ends and ids_differ(
+                last.ends[topic][0], ids_of(admin, [topic])[topic]
+            ):
+                raise ConnectorError(
+                    f"{topic} was deleted after an erasure, so the source would read the records of"
+                    " erased keys again",
+                    hint="delete these records where the source reads them; then confirm that by"
+                    " running flowlog app forget again for one erased key, and start the workers",
+                )
 
     def _claim(self) -> bytes:
         claim, self._opened_s = self._positions.claim(), self._turn.clock.monotonic_s()

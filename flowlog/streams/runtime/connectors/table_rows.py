@@ -1,0 +1,54 @@
+"""Keeps a table's sink from writing rows that its code would misread, or that were erased."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.streams.control.erasure_log import ErasureLog
+from flowlog.streams.control.logs import VersionLog, read_definitions
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.row_paths import row_types, table_and_parents
+from flowlog.streams.topology.sink_rows import MIGRATED_HEADER, migrated_headers
+
+
+class TableRowGuard:
+    """For one run of a sink. A sink goes back in its topic only when a run begins."""
+
+    def __init__(self, admin: Admin, sink: DeclaredSink, table: StoreNode, topic_id: str) -> None:
+        self._admin, self._app, self._table = admin, sink.app, table
+        self._known_headers = set(migrated_headers(table))
+        self._window_bytes = sink.node.window_bytes if sink.node else 0
+        tables = table_and_parents(table) if table.window_of_rows else [table]
+        self.erased = {
+            request.tables[one.name]: ends
+            for request, ends in ErasureLog(admin, sink.app)
+            .read()
+            .cuts_in(sink.topic.name, topic_id)
+            for one in tables
+            if one.name in request.tables
+        }
+        """By key, the topic's end offsets at its last erasure."""
+
+    def is_erased(self, message: Any) -> bool:
+        """No delete follows the row of a window that had expired before its key was erased."""
+        ends = self.erased.get((message.key() or b"")[: -self._window_bytes or None], {})
+        return bool(message.offset() < ends.get(message.partition(), 0))
+
+    def check_type(self, newest: Any) -> None:
+        """Raises ConnectorError if other workers have migrated the rows that end with this message."""
+        found = {one for one in newest.headers() or () if one[0] == MIGRATED_HEADER}
+        if found <= self._known_headers:
+            return
+        live = application_id(self._app, VersionLog(self._admin, self._app).refresh().live)
+        for last in read_definitions(self._admin, live)[-1:]:
+            for name, type_id in row_types(self._table):
+                if name in last.stores and type_id in last.stores[name].retired:
+                    raise ConnectorError(
+                        f"table {name} was migrated from the type that this code has",
+                        hint="restart this worker with the new code",
+                    )
+        self._known_headers |= found  # The code has dropped a migration that is complete.
