@@ -15,7 +15,13 @@ from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
 from flowlog.streams.topology.build_scope import kept_stores, steps_off
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.definition import Definition, compare, define, first_migration
+from flowlog.streams.topology.definition import (
+    Definition,
+    compare,
+    define,
+    first_migration,
+    is_narrowed,
+)
 from flowlog.streams.topology.names import (
     CRON_SUFFIX,
     WALL_TIMERS_SUFFIX,
@@ -249,6 +255,8 @@ def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> 
     for name in old.stores.keys() & new.stores.keys():
         if first_migration(old.stores[name], new.stores[name]):
             unfit[name] = "the live version has not run its migration"
+        elif is_narrowed(old.stores[name], new.stores[name]):
+            unfit.setdefault(name, "its type has changed")
     for position in live.positions.values():
         if position.walks:
             unfit |= dict.fromkeys(kept, "a migration or a backfill of the app is not complete")

@@ -189,7 +189,12 @@ def state_change(old: StoreDefinition, new: StoreDefinition) -> str:
     change = form_change(old.form, new.form, subtracts=new.subtracts)
     if change or not (old.form and new.form and old.type and new.type):
         return change
-    return next(retyped_fields(old.type, new.type), "")
+    return next(retyped_fields(old.type, new.type, may_narrow=True), "")
+
+
+def is_narrowed(old: StoreDefinition, new: StoreDefinition) -> bool:
+    """Whether only the stored rows can show that they fit the new type."""
+    return bool(old.form and old.type and new.type and any(retyped_fields(old.type, new.type)))
 
 
 def compare(before: Definition, now: Definition) -> Iterator[Change]:

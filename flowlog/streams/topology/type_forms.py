@@ -74,11 +74,16 @@ class TypeForm(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
 
-def retyped_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
-    """The places whose stored values the new type may not accept."""
+def retyped_fields(before: TypeForm, now: TypeForm, *, may_narrow: bool = False) -> Iterator[str]:
+    """The places whose stored values the new type may not accept.
+
+    `may_narrow`: leave out those where it accepts some values of the old type.
+    """
     for path, old in (before.removed | before.fields).items():
         new = now.fields.get(path)
         if new is not None and not all(_is_read(kind, new) for kind in old.kinds):
+            if may_narrow and (_overlaps(old, new) or _overlaps(new, old)):
+                continue
             removed = ", which was removed but is still stored," if path in before.removed else ""
             place = f"field {path}{removed}" if path else "type"
             yield f"{place} changed from {_text(old)} to {_text(new)}"
@@ -119,6 +124,10 @@ def _is_read(kind: str, field: FieldForm) -> bool:
     return kind == "json" or not {kind, base, "json", *_ALSO_READ_AS.get(base, ())}.isdisjoint(
         field.kinds
     )
+
+
+def _overlaps(one: FieldForm, other: FieldForm) -> bool:
+    return any(_is_read(kind, other) for kind in one.kinds)
 
 
 def _text(field: FieldForm) -> str:

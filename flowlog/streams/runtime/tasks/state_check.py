@@ -33,7 +33,12 @@ from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.due_walks import due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, decode_position, last_definition
-from flowlog.streams.topology.definition import Definition, StoreDefinition, state_change
+from flowlog.streams.topology.definition import (
+    Definition,
+    StoreDefinition,
+    is_narrowed,
+    state_change,
+)
 from flowlog.streams.topology.names import placement_topic
 from flowlog.streams.topology.nodes import (
     StoreNode,
@@ -41,6 +46,7 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.windows.keys import WINDOWS_END
 
 from .first_stores import adopt_first_store
 
@@ -223,6 +229,9 @@ class StateCheck:
             is_old = any(one.migration and one.table == node.name for one in start.walks)
             if isinstance(node, UserStateNode) and not is_old:
                 self._check_type(node, store)
+                old = start.definition.stores.get(node.name, StoreDefinition())
+                if is_narrowed(old, self._definition.stores[node.name]):
+                    self._check_all_states(node, store)
             if node.has_user_keys:
                 self._check_keys(
                     node, store, start.definition.stores.get(node.name, StoreDefinition()).form
@@ -257,6 +266,12 @@ class StateCheck:
                     self._cluster_option,
                 )
             return
+
+    def _check_all_states(self, node: UserStateNode, store: Store) -> None:
+        """Raises StateError, STATE_TYPE_CHANGED, unless the new type reads each of them."""
+        decode = node.stored_serde(self._topology.app).decode
+        for _, stored in store.scan(b"", None if node.window is None else WINDOWS_END):
+            decode(unpack_value(stored)[1])
 
     def _check_keys(self, node: StoreNode, store: Store, form: str) -> None:
         """After a key type change from text to numbers, check that every key round-trips.
