@@ -382,3 +382,26 @@ def test_whether_history_can_be_read_with_a_new_input_type(fields, reason):
     new = topology(make_dataclass("Order", fields))
     definitions = [define(topology(Pay), {}), define(new, {})]
     assert unreadable_history(new, definitions).get("orders") == reason
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_a_narrower_type_is_accepted_if_all_rows_fit(fits):
+    def version(field):
+        app, kind = fl.App("shop", partitions=1), make_dataclass("Last", [("cents", field, 0)])
+
+        @app.table(app.topic("orders", value=int))
+        def last(state: kind, cents: int) -> kind:
+            return kind(cents or None)
+
+        return app, last
+
+    with version(int | None)[0].test() as t:
+        for number in range(20):
+            t.send("orders", 1, key=f"a{number}")
+        t.send("orders", int(fits), key="z")
+        app, last = version(int)
+        if fits:
+            t.deploy(app)
+            assert t.table(last)["z"].cents == 1
+        else:
+            assert refusal(t.deploy, app).code == "STATE_TYPE_CHANGED"

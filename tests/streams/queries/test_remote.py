@@ -13,6 +13,7 @@ from flowlog.streams.queries import remote
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Page, Query, Row, key_query
 from flowlog.streams.queries.remote import Forwarded, RoutedTables
+from tests.streams.spending import Cents, Euros, spending, to_cents
 
 
 @pytest.mark.parametrize(
@@ -47,6 +48,28 @@ def test_a_copy_of_any_worker_answers_for_one_that_is_away(monkeypatch: pytest.M
         TableMovingError, match="partition 0 of table 'counts' is unavailable: dead:1 is away"
     ):
         tables.find(query, ReadOptions(0))
+
+
+@pytest.mark.parametrize(
+    ("client", "worker", "said"),
+    [
+        ([Euros], [Cents, to_cents], "restart the client"),
+        ([Cents, to_cents], [Euros], "restart the worker"),
+        ([Cents], [Cents, to_cents], "is not here"),
+    ],
+)
+def test_code_from_before_a_migration_exchanges_no_rows(monkeypatch, client, worker, said):
+    asking, asked = idle_worker(), idle_worker()
+    asking.topology, asked.topology = (spending(*one)[0].topology() for one in (client, worker))
+
+    def query_worker(_access, _address, request, _timeout_s):
+        with pytest.raises(NotHereError) as caught:
+            RoutedTables(asked).answer(remote.decode_forwarded(remote._encode(request)))
+        return str(caught.value)
+
+    monkeypatch.setattr(remote, "query_worker", query_worker)
+    with pytest.raises(TableMovingError, match=said):
+        RoutedTables(asking).find(key_query("spent", b"k"), ReadOptions(0))
 
 
 def idle_worker() -> Any:

@@ -19,7 +19,8 @@ def customer(cents: int) -> str:
 class Till:
     """Order n is of n cents, at second n. `more` adds steps to a version, given its orders."""
 
-    def __init__(self, seed=0, more=lambda app, orders: None):
+    def __init__(self, seed=0, more=lambda app, orders: None, **options):
+        self.options = options
         self.failing = {1: set(), 2: set(), 3: set()}
         self.sold, self.calls, self._more = [], [], more
         faults = Faults(slows_workers=bool(seed))
@@ -36,7 +37,7 @@ class Till:
         self.simulation.close()
 
     def version(self, number):
-        app = fl.App("till", version=number, partitions=1, on_error=fl.dlq())
+        app = fl.App("till", version=number, partitions=1, on_error=fl.dlq(), **self.options)
         orders = app.topic("orders", value=int)
 
         @app.stream(orders)
@@ -60,11 +61,14 @@ class Till:
         return app
 
     def sell(self, *orders):
+        self.order(*orders)
+        self.simulation.settle(0.5)
+
+    def order(self, *orders):
         self.sold += orders
         for cents in orders:
             row = customer(cents).encode(), b"%d" % cents, START_MS + 1_000 * cents, None, None
             self.simulation.write("orders", row)
-        self.simulation.settle(0.5)
 
     def plan(self, version, **options):
         return Rebuild(self.admin, self.version(version).topology(), None, print, **options).plan()
