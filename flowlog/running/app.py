@@ -37,8 +37,8 @@ class App(DeclaredApp):
         replication_factor: of the topics that the app creates; the broker's default if None.
         accept_missing_input: the names of topics from which a backfill may compute results, although
             records have expired or were compacted.
-        accept_grown_input: the names of topics whose keys new state may use, although their old
-            records were written to fewer partitions.
+        accept_grown_input: the names of topics that have got more partitions, and whose keys may
+            therefore be split between tasks, or have their records reordered.
         registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
     """
 

@@ -205,12 +205,16 @@ class MergedInput(InputTopic):
             ready = bisect_left(self._rows, (self.order.received.until_ms + 1,), self._at)
             end = min(end, max(ready, self._at + excess))
         rows = self._rows[self._at : end]
+        self._check_order(rows)
         self._at += len(rows)
         self.progress.note_taken(len(rows))
         self._next_offset = None
         for writer, offset in dict(map(itemgetter(2, 1), rows)).items():
             self._done[writer] = offset + 1
         return list(map(itemgetter(3), rows))
+
+    def _check_order(self, rows: Sequence[_Row]) -> None:
+        """A subclass may refuse these rows, which then stay unprocessed."""
 
     # Commits
 

@@ -13,12 +13,16 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from flowlog.streams.errors import StateError
+
 from .marks import EVERYTHING
 from .merged_input import MergedInput
 from .order import TopicOrder
 
 _HEAD: Final = struct.Struct(">iqqq???")
 _CREATE_TIME: Final = 1
+RECENT_KEYS: Final = 10_000
+"""A task checks the order of at least so many of its latest keys."""
 _TIE_MS: Final = 2**-11
 """A partition's number times this is less than a millisecond; see `WRITERS_MAX`."""
 
@@ -70,7 +74,7 @@ class RoutedInput(MergedInput):
     a multiple of its partitions, a key can only move to a higher one.
     """
 
-    __slots__ = ("_input", "input_offsets")
+    __slots__ = ("_checks_order", "_input", "_older", "_recent", "input_offsets")
 
     adjusts_times = True
 
@@ -82,11 +86,15 @@ class RoutedInput(MergedInput):
         input_offsets: Mapping[int, int],
         *,
         is_loading: bool,
+        checks_order: bool,
         **options: Any,
     ) -> None:
         """The options are those of `MergedInput`."""
         super().__init__(name, order, **options)
-        self._input = input_topic
+        self._input, self._checks_order = input_topic, checks_order
+        self._recent: dict[bytes, bytes] = {}
+        """By key, the head of its last record. `_older` is the generation before."""
+        self._older: dict[bytes, bytes] = {}
         self.input_offsets = dict(input_offsets)
         """By partition of the input, the offset after the last record that the task has taken."""
         self.progress.is_loading, self.progress.loads_to_end = is_loading, False
@@ -105,6 +113,34 @@ class RoutedInput(MergedInput):
 
     def _sort_time(self, message: Any, time_ms: int) -> float:
         return time_ms + int.from_bytes(message.value()[:4]) * _TIE_MS
+
+    def clear(self) -> None:
+        super().clear()
+        self._recent, self._older = {}, {}
+
+    def _check_order(self, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Raises StateError if a key's record was overtaken by a newer one from a higher partition."""
+        if len(self._recent) > RECENT_KEYS:
+            self._recent, self._older = {}, self._recent
+        recent, older, size = self._recent, self._older, _HEAD.size
+        for row in rows if self._checks_order else ():
+            if key := row[3].key():
+                head, last = row[3].value()[:size], recent.get(key) or older.get(key)
+                if last and head < last:  # A head begins with the partition and the offset.
+                    self._refuse_overtaken(_HEAD.unpack(head), _HEAD.unpack(last))
+                recent[key] = head
+
+    def _refuse_overtaken(self, head: tuple[int, ...], last: tuple[int, ...]) -> None:
+        (partition, offset, sent_ms), (last_partition, last_offset, last_ms) = head[:3], last[:3]
+        if partition < last_partition and sent_ms < last_ms:
+            raise StateError(
+                f"{self._input}-{partition}@{offset} would be processed after a newer record of its"
+                f" key, {self._input}-{last_partition}@{last_offset}: the key moved to another"
+                " partition while event times were out of order",
+                code="INPUT_GROWN",
+                hint=f'to go on in this order, add accept_grown_input=["{self._input}"] to fl.App;'
+                " then correct the key's rows if they depend on the order",
+            )
 
     def _take_to(self, end: int) -> Sequence[Any]:
         messages = list(super()._take_to(end))

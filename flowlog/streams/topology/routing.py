@@ -16,6 +16,7 @@ from flowlog.streams.progress.routed_input import routed_value
 from flowlog.streams.records import TIMESTAMP_MAX_MS
 from flowlog.streams.serdes.serde import BYTES
 
+from .build_scope import steps_from
 from .code_writer import Cursor
 from .compile import REPARTITION_CONFIG, compile_stage
 from .delays import is_awaited
@@ -65,6 +66,14 @@ def with_placement(topology: Topology, placement: Placement) -> Topology:
     ]
     return replace(
         topology, sub_topologies=tuple(parts), internal_topics=tuple(internal), placement=placement
+    )
+
+
+def checks_key_order(topology: Topology, source: Source) -> bool:
+    """Whether a task stops if the records of a key in this routed input overtake each other."""
+    topic = source.node.topic.name
+    return topic not in topology.accepted_grown and (
+        topic in topology.table_topics() or any(one.needs_order for one in steps_from(source.node))
     )
 
 

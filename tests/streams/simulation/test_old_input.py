@@ -128,3 +128,23 @@ def test_a_letter_behind_by_whose_input_may_be_missing_blocks_the_switch():
         assert till.replay() == ["replayed"]
         till.switch(2, kind="promote")
         assert till.versions.live == 2
+
+
+@thorough
+def test_a_record_that_overtakes_an_older_one_of_its_key_stops_the_worker():
+    def timed(**options):
+        app = fl.App("a", partitions=2, **options)
+        app.table(app.topic("in", key=str, value=int, ts=lambda n: n), name="seen")(append)
+        return app
+
+    with started(timed()) as story:
+        story.repartition(4)
+        story.grow(4)
+        story.simulation.write("in", (b"x", b"900", 1_000, None, None), 0)
+        story.simulation.write("in", (b"x", b"800", 1_001, None, None), 2)
+        with refused("INPUT_GROWN", "after a newer record of its key, in-2@0"):
+            story.settle()
+        story.close()
+        story.deploy(timed(accept_grown_input=["in"]))
+        story.expected["x"] = [800, 900]
+        story.check(4)

@@ -26,6 +26,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.progress import plan_input, plan_progress
+from flowlog.streams.topology.routing import checks_key_order
 from flowlog.streams.topology.row_paths import compile_rows
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId
@@ -358,6 +359,7 @@ class Task:
         if source.route is not None:
             origin = source.node.topic.name, position.routed.get(name, {})
             options: Any = {"is_table": plan.is_table, "offset": offset, "done": done}
+            options["checks_order"] = checks_key_order(self._topology, source)
             return RoutedInput(name, upstream.orders[name], *origin, is_loading=loads, **options)
         return plan.open(upstream, lambda _: self.stream_time_ms, offset, done, loads=loads)
 
