@@ -22,7 +22,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .creating import RECHECK_AFTER_S, wait_for_ids
 from .history_checks import history_problems, retention_risks, unpassed_histories
-from .input_checks import input_problems
+from .input_checks import input_problems, undeclared_histories
 from .logs import VersionLog, read_definitions, record_definition
 from .matches import may_pass
 from .new_failures import prepare_failure_topic
@@ -61,6 +61,8 @@ class AppTopics:
         for problem in history_problems(admin, topology, is_live=is_live):
             raise problem
         for problem in input_problems(admin, topology, inventory) if is_live else ():
+            raise problem
+        for problem in undeclared_histories(admin, topology, inventory):
             raise problem
         self.counts = prepare_topics(admin, topology, partitions=partitions)
         """The partition counts; updated in place."""

@@ -8,12 +8,14 @@ from typing import Final
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import input_missing
-from flowlog.streams.topology.backfill import targets_of
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.backfill import is_backfilled, targets_of
+from flowlog.streams.topology.history import history_topics
+from flowlog.streams.topology.nodes import Node, source_topics
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.routing import routable_inputs
 from flowlog.streams.topology.topology import Topology
 
+from .connector_log import ConnectorLog, HistoryEnded
 from .input_growth import find_growth
 from .inventory import Inventory
 
@@ -89,3 +91,27 @@ def split_keys(topic: str, partition_count: int, *, has_state: bool) -> StateErr
         hint=f'{remedy}. If no key occurs again, add accept_grown_input=["{topic}"] to fl.App',
         try_command="" if has_state else command,
     )
+
+
+def undeclared_histories(
+    admin: Admin, topology: Topology, inventory: Inventory
+) -> Iterator[StateError]:
+    """Errors for new windows and expiring keys that would read a history without `history=True`."""
+    set_by_command = {part.topic for part in (*inventory.fresh, *inventory.foreign_offsets)}
+    readers = {
+        topic: node.name
+        for _, node in topology.stores()
+        if node.depends_on_time and node.name not in inventory.tables and node not in topology.off
+        if not inventory.positions or is_backfilled(node)
+        for topic in source_topics(node)
+    }
+    topics = (
+        readers.keys() & inventory.topic_ids.keys() - set_by_command - topology.accepted_missing
+    )
+    for topic in sorted(topics.difference(history_topics(topology))):
+        log = ConnectorLog(admin, topology.app).read()
+        if log.find(HistoryEnded, topic, inventory.topic_ids[topic]):
+            reason = (
+                f"{topic} was loaded as a history, whose records would be late for {readers[topic]}"
+            )
+            yield input_missing(topic, reason, "declare its source with history=True again")
