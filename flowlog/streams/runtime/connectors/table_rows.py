@@ -8,10 +8,11 @@ from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.erasure_log import ErasureLog
 from flowlog.streams.control.logs import VersionLog, read_definitions
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.names import application_id
 from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.row_paths import row_types, table_and_parents
+from flowlog.streams.topology.row_paths import row_types
 from flowlog.streams.topology.sink_rows import MIGRATED_HEADER, migrated_headers
 
 
@@ -22,14 +23,11 @@ class TableRowGuard:
         self._admin, self._app, self._table = admin, sink.app, table
         self._known_headers = set(migrated_headers(table))
         self._window_bytes = sink.node.window_bytes if sink.node else 0
-        tables = table_and_parents(table) if table.window_of_rows else [table]
+        cuts = ErasureLog(admin, sink.app).read().cuts_in(sink.topic.name, topic_id)
         self.erased = {
-            request.tables[one.name]: ends
-            for request, ends in ErasureLog(admin, sink.app)
-            .read()
-            .cuts_in(sink.topic.name, topic_id)
-            for one in tables
-            if one.name in request.tables
+            key: ends
+            for request, ends in cuts
+            if sink.is_table and (key := _erased_key(table, request))
         }
         """By key, the topic's end offsets at its last erasure."""
 
@@ -52,3 +50,11 @@ class TableRowGuard:
                         hint="restart this worker with the new code",
                     )
         self._known_headers |= found  # The code has dropped a migration that is complete.
+
+
+def _erased_key(table: StoreNode, request: Erasure) -> bytes | None:
+    """A join of windows may keep the key's rows unless both of its tables have lost them."""
+    if table.name in request.tables or table.window_of_rows is None:
+        return request.tables.get(table.name)
+    keys = {_erased_key(parent, request) for parent in table.tables_read}
+    return keys.pop() if len(keys) == 1 else None
