@@ -178,3 +178,14 @@ def test_live_records_and_then_a_file_for_each_shop(tmp_path, caplog):
             assert [next(feed).value for _ in range(750)] == [48] * 750
         client.caught_up()
     assert "flowlog topics alter closed -s retention.ms=-1" in caplog.text
+
+
+def test_a_history_is_not_read_again_without_its_flag():
+    later = shop(Hours(), history=False)
+    later.topics["old"].count(name="later", window=fl.tumbling("6h"), backfill=True)
+    with shop(Hours()).test() as t:
+        t.send("old", 1000, key="a")
+        t.end_history()
+        t.deploy(shop(Hours(), history=False))
+        with pytest.raises(StateError, match="was loaded as a history"):
+            t.deploy(later)
