@@ -104,12 +104,16 @@ class LetterRelease:
     def __init__(self, admin: Admin, app: str) -> None:
         """`app`: the worker's application id."""
         self._admin, self._app = admin, app
-        self._due_s = admin.clock.monotonic_s() + RELEASE_S
+        self._due_s: float | None = None
 
     def maybe_release(self, versions: Versions) -> None:
         """Call it while the version is live."""
-        previous = versions.previous
-        if versions.replaced and previous and self._admin.clock.monotonic_s() >= self._due_s:
+        previous, clock = versions.previous, self._admin.clock
+        if not (versions.replaced and previous):
+            return
+        if self._due_s is None:
+            self._due_s = clock.monotonic_s() + RELEASE_S
+        elif clock.monotonic_s() >= self._due_s:
             self._due_s = inf
             self._admin.in_background(lambda: self._release(previous.switch))
 
