@@ -8,7 +8,7 @@ from flowlog.streams.topology.names import application_id
 from tests.streams.life import records
 
 HEAD = """
-app = fl.App("shop", version={version}, partitions=2, on_error={on_error})
+app = fl.App("shop", version={version}, partitions=2, on_error={on_error}, accept_missing_input=["orders"])
 orders = {orders}
 
 @app.stream(orders)

@@ -331,7 +331,7 @@ def test_each_record_that_the_table_lacks_is_a_letter_and_old_steps_send_nothing
 
 def picky(refused, place, *, has_tables=True, rekeys=True, backfill=True):
     """Some numbers fail: when they are read, in a step, or in a step after an aggregate."""
-    app = fl.App("shop", on_error=fl.dlq())
+    app = fl.App("shop", on_error=fl.dlq(), accept_missing_input=["numbers"])
 
     def check(number: int) -> int:
         if number in refused:
