@@ -273,7 +273,7 @@ def test_a_version_log_of_a_later_release_is_refused(shop):
     assert versions.propose(versions.versions.then())
     with RecordWriter(shop.cluster, versions.part.topic) as writer:
         writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"4"),)))
-    with pytest.raises(FlowlogError, match="has format 3"):
+    with pytest.raises(FlowlogError, match="has format 4"):
         versions.refresh()
 
 
