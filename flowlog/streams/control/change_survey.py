@@ -12,6 +12,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .change_plan import ChangePlan, plan_change
 from .history_checks import history_problems
+from .input_checks import input_problems, undeclared_histories
 from .inventory import Inventory, take_inventory
 from .letters import AppLetters
 from .logs import VersionLog, read_definitions
@@ -55,4 +56,6 @@ def cluster_problems(admin: Admin, topology: Topology, inventory: Inventory) -> 
     return [
         *moved_offsets(admin, topology, inventory),
         *stranded_records(admin, topology, inventory),
+        *input_problems(admin, topology, inventory),
+        *undeclared_histories(admin, topology, inventory),
     ]

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 import flowlog as fl
+from flowlog.streams.control.change_survey import survey_change
 from flowlog.streams.control.input_growth import shows_growth
 from flowlog.streams.partitioner import PARTITIONERS
 from tests.streams.simulation import commands
@@ -102,6 +103,7 @@ def test_a_backfill_from_incomplete_input_is_refused_until_that_is_accepted(loss
             del story.expected[first.key().decode()]
             story.cluster.log("in", 0).start_offset = 1
         story.deploy(lists("own"))
+        assert not survey_change(story.simulation.admin, story.app.topology()).can_start
         with refused("INPUT_MISSING", loss):
             story.settle()
         story.close()
