@@ -169,7 +169,7 @@ def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Invent
     held = admin.offset_ranges(admin.partitions([topic])).values()
     if window is None or any(one.start for one in held):
         return bool(held)
-    times = (one.stream_time_ms for one in _last_positions(earlier.positions, node.name).values())
+    times = (one.stream_time_ms for one in last_positions(earlier.positions, node.name).values())
     limit_ms = max(times, default=-1) - window.retention_ms
     every_ms = window.every_ms if isinstance(window, GridWindow) else 1
     keys = (key for key, _, _ in first_records(admin, topic) if key)
