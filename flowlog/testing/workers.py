@@ -142,6 +142,13 @@ class WorkerSimulation:
         self._slots += [_Slot(f"worker {first + n}", app) for n in range(WORKERS_MAX)]
         app.set_query_service(self.tables)
 
+    def remove_version(self, app: RunnableApp) -> None:
+        """Stop the workers of a version, and remove its machines."""
+        ending = [slot for slot in self._slots if slot.app is app]
+        self._slots = [slot for slot in self._slots if slot.app is not app]
+        for slot in ending:
+            self._end(slot)
+
     def deploy(self, app: RunnableApp, *, is_rolling: bool = False) -> None:
         """Stop all workers, and leave only machines with this code. They keep their state folders.
 

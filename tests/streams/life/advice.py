@@ -2,8 +2,11 @@
 
 import re
 from dataclasses import replace
+from itertools import pairwise
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.forget import apply_forget, survey_forget
+from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.offset_checks import missing_input
 from flowlog.streams.control.reset import connector_notes
@@ -49,10 +52,18 @@ def follow(life, error, line=""):
         raise BrokenRuleError(4, f"the advice of {error.code} does not help", error)
     if line and (flag := re.search(r"--accept-[a-z-]+", error.hint)):
         return f"{line} {flag[0]}"
+    if line and (flag := re.search(r"rebuild with (--table \S+)", error.hint)):
+        return f"{line} {flag[1]}"
+    if quoted := re.search(r"flowlog sink resync \S+ [\w-]+( --accept-gap)?", error.hint):
+        enter(life, quoted[0])
+        return line
     for phrase, remedy in REMEDIES.items():
         if phrase in error.hint:
             remedy(life)
             return line
+    if not error.try_command and re.search(r"version=\S* and run flowlog app rebuild", error.hint):
+        rebuild_instead(life)
+        return ""
     if not error.try_command:
         hint = re.sub(r"\d+", "N", error.hint)[:50]
         raise BrokenRuleError(4, f"{error.code} has no command to try ({hint})", error)
@@ -75,14 +86,35 @@ def start_live_version(life):
 def rebuild_instead(life):
     wanted, life.program = life.program, life.snapshots[-1].model.program
     life.settle()
-    life.edit(replace(wanted, version=wanted.version + 1))
+    life.edit(replace(wanted, version=life.program.version + 1))
     enter(life, "flowlog app rebuild shop.py")
 
 
+def make_erasable(life):
+    life.edit(replace(life.program, is_erasable=True))
+    life.deploy()
+    life.sell(4)
+    life.check()
+
+
+def undo_deploy(life):
+    life.edit(life.snapshots[-1].model.program)
+
+
+def give_up_backfill(life):
+    added = life.program.parts - life.snapshots[-1].model.program.parts
+    life.edit(replace(life.program, backfilled=life.program.backfilled - added))
+    for sink in added:
+        life.model.resync(sink, accepts_gap=True)
+
+
 REMEDIES = {
+    "run the newer code": undo_deploy,
+    "or leave out backfill=True": give_up_backfill,
+    "declare it with erasable=True": make_erasable,
     "replay the letters, or drop them": drop_letters,
+    "replay or drop them first": drop_letters,
     "start one: it has to finish": start_live_version,
-    "and run flowlog app rebuild; or": rebuild_instead,
 }
 """Advice in words, by a phrase of the hint."""
 
@@ -99,31 +131,97 @@ def reset(life, words):
     emptied = re.findall(r"sink (\S+) appends all results again: empty its target", notes)
     if "get all results again" in notes:
         emptied = life.program.having(STREAM_SINKS)
+    if "except those of an aggregate's events" in notes:
+        emptied = [sink for sink in emptied if sink != "journal"]
     for sink in emptied:
         life.tell(f"empty the target of {sink}, as the command says")
         life.outside.targets[sink].rows.clear()
     life.model.deploy(life.program)
-    life.model.read_all_again()
+    life.model.reread_streams()
+    life.model.may_call |= life.model.numbers
+    life.model.previous = None
     life.model.reset_count += 1
     life.model.recompute([*FOLDS, *emptied], may_lack=is_warned)
+    for sink in re.findall(r"sink (\S+) .* until flowlog sink resync", notes):
+        enter(life, f"flowlog sink resync shop.py {sink}")
 
 
-@command("app rebuild")
-def rebuild(life, words):
+def _run_version(life, wrapper, words, **options):
+    """Run a rebuild, a promote or a rollback."""
     simulation, app = life.simulation, life.load()
-    run = commands.rebuild(simulation, app, accepts_failures="--accept-failures" in words)
+    run = wrapper(simulation, app, **_accepted(words), **options)
 
     def unless_done(admin):
         versions = life.versions()
         if versions.live != life.program.version or versions.replaced:
             run(admin)
 
+    try:
+        life.finish(unless_done, steps=20, after_kill=lambda: simulation.stop_workers(app))
+    finally:
+        if life.versions().live == life.program.version:
+            simulation.start_workers(1)
+        else:
+            simulation.remove_version(app)
+
+
+def _accepted(words):
+    flags = [word for word in words if word.startswith("--accept-")]
+    return {flag.replace("--accept", "accepts").replace("-", "_"): True for flag in flags}
+
+
+@command("app rebuild")
+def rebuild(life, words):
+    tables = [name for flag, name in pairwise(words) if flag == "--table"]
+    _run_version(life, commands.rebuild, words, tables=tables, holds="--hold" in words)
+    if not tables:
+        life.model.may_call |= life.model.numbers
+    life.built = tables or FOLDS, "--accept-missing-input" in words
+    if "--hold" not in words:
+        _note_switch(life)
+
+
+@command("app promote")
+def promote(life, words):
+    _run_version(life, commands.promote, words)
     life.model.may_call |= life.model.numbers
-    life.finish(unless_done, after_kill=lambda: simulation.stop_workers(app))
-    simulation.start_workers(1)
-    life.model.deploy(life.program)
-    life.model.read_all_again()
-    life.model.recompute(FOLDS)
+    _note_switch(life)
+
+
+def _note_switch(life):
+    tables, may_lack = life.built
+    life.model.switch(life.program, tables, may_lack=may_lack)
+
+
+@command("app rollback")
+def rollback(life, words):
+    _run_version(life, commands.rollback, words)
+    life.model.may_call |= life.model.numbers
+    life.model.roll_back(may_lack="--accept-missing-input" in words)
+
+
+@command("app repartition")
+def repartition(life, words):
+    life.stop()
+    life.finish(commands.repartition(life.load(), int(words[1])), steps=40)
+
+
+@command("app forget")
+def forget(life, words):
+    topology, key = life.load().topology(), words[2]
+
+    def run(admin):
+        plan = survey_forget(admin, topology, plan_forget(topology, key, lambda _: key.encode()))
+        apply_forget(admin, topology, plan, admin.clock.sleep)
+
+    life.finish(run, steps=4)
+    life.model.forget(key)
+
+
+@command("sink resync")
+def resync(life, words):
+    life.finish(commands.resync_sink(life.load(), words[1], **_accepted(words)), steps=5)
+    life.model.resync(words[1], accepts_gap="--accept-gap" in words)
 
 
 @command("dlq replay")

@@ -45,9 +45,11 @@ class Life:
         self.simulation.exits, self.cluster.trims, self.cluster.id = [], True, "first"
         self.story, self.snapshots, self.followed = [], [], []
         self.is_running = False
+        self.built = FOLDS, False
+        """The tables of the last rebuild, and whether they may lack expired records."""
         self.tell(f"the app: {program.changes_from(Program(frozenset()))}")
-        for user in records.USERS if "names" in program.parts else ():
-            self._write("names", user, user.title(), 0)
+        for user in records.USERS:
+            self.register(user)
 
     def tell(self, line):
         self.story.append(line)
@@ -66,6 +68,10 @@ class Life:
         return VersionLog(self.simulation.admin, "shop").refresh()
 
     # Traffic
+
+    def register(self, user):
+        if "names" in self.program.parts:
+            self._write("names", user, user.title(), 0)
 
     def sell(self, count, *, within_s=0.0):
         for _ in range(count):
@@ -138,10 +144,10 @@ class Life:
         """Compare the app at rest with the model, and back everything up."""
         self.settle()
         try:
-            deepcopy(self.model).check(self._look())
+            deepcopy(self.model).check(self.look())
         except (BrokenRuleError, FlowlogError):
             self.settle(PATIENCE_S)
-        self.model.check(self._look())
+        self.model.check(self.look())
         self.outside.calls.clear()
         self.followed.clear()
         dumps = {sink: target.dump() for sink, target in self.outside.targets.items()}
@@ -155,7 +161,7 @@ class Life:
                 raise BrokenRuleError(1, "a sound record fails", f"{one.step}: {one.error}")
         return [(one, (one.step, int(one.error.split()[2]))) for one in letters]
 
-    def _look(self):
+    def look(self):
         program, rows = self.model.program, {}
         for table in program.having((*FOLDS, *DERIVED)):
             rows[table] = [(key, sorted(*row.values())) for key, row in self._query(table)]

@@ -6,6 +6,7 @@ A check narrows them to the fate that it finds, so whatever a result has once ha
 """
 
 from collections import defaultdict
+from copy import deepcopy
 from dataclasses import dataclass
 
 from tests.streams.life import records
@@ -17,6 +18,7 @@ PATHS = {
     "counted": ("counted",),
     "totals": ("checked", "totals"),
     "minutes": ("checked",),
+    "merged": (),
     "turnover": ("turnover",),
     "accounts": (),
     "forward": ("forward",),
@@ -60,6 +62,12 @@ class ShopModel:
         self.may_call = set()
         self.dropped = set()
         """The records whose letters the user has dropped. They need no new letter."""
+        self.forked = set()
+        """The records whose results a target may have from before a restore of the broker."""
+        self.forgotten = defaultdict(set)
+        """By user, the records that existed when the user was forgotten."""
+        self.previous = None
+        """The program before the last switch, and the fates in the tables that were replaced."""
         self.reset_count = 0
         self.fates = defaultdict(dict)
 
@@ -88,9 +96,58 @@ class ShopModel:
         for result in self.program.having(results):
             self.fates[result] = {n: self._read_again(result, n, may_lack) for n in self.numbers}
 
-    def read_all_again(self):
-        """Every step is called again. What a stream lacks may arrive, but nothing a second time."""
-        self.may_call |= self.numbers
+    def switch(self, program, tables, *, may_lack):
+        """Another version takes over, with these tables recomputed."""
+        self.previous = self.program, {table: deepcopy(self.fates[table]) for table in tables}
+        self.deploy(program)
+        self.reread_streams()
+        self.recompute(tables, may_lack=may_lack)
+
+    def roll_back(self, *, may_lack):
+        """The replaced tables return, and their code reads the records that they lack."""
+        program, tables = self.previous
+        self.switch(program, tables, may_lack=may_lack)
+        self.previous = None
+        for table in program.having(tables):
+            for number, old in tables[table].items():
+                if not self._is_forgotten(table, number):
+                    is_open = old & {LETTER, ABSENT}
+                    self.fates[table][number] = old | self.fates[table][number] if is_open else old
+
+    def resync(self, sink, *, accepts_gap):
+        for number, fates in self.fates[sink].items() if sink in STREAM_SINKS else ():
+            if accepts_gap or number in self.forked or self._is_of_forgotten(number):
+                fates |= {LETTER, ABSENT}
+
+    def forget(self, user):
+        """Rows under other keys may stay, and so may what streams have written."""
+        self.forgotten[user] |= self.numbers
+        for result, by_number in self.fates.items():
+            for number, fates in by_number.items():
+                if self._is_forgotten(result, number):
+                    by_number[number] = {ABSENT}
+                elif self._is_of_forgotten(number) and (LETTER in fates or result == "reminders"):
+                    fates.add(ABSENT)
+
+    def batch(self, table, program):
+        """The rows that other code gives for all records."""
+        other, rows = deepcopy(self), defaultdict(list)
+        other.program = program
+        for number in sorted(self.numbers):
+            if (fate := other._fate(table, number)) not in (LETTER, ABSENT):
+                rows[other._key(table, number)].append(records.mark(number, fate))
+        return rows
+
+    def _is_of_forgotten(self, number):
+        return number in self.forgotten[records.user_of(number)]
+
+    def _is_forgotten(self, result, number):
+        if result == "forward":
+            return number in self.forgotten[records.payee_of(number)]
+        return result not in ("totals", *STREAM_SINKS) and self._is_of_forgotten(number)
+
+    def reread_streams(self):
+        """What a stream lacks may arrive, but nothing a second time."""
         for result in self.program.having((*STREAM_SINKS, "forward")):
             for number, fates in self.fates[result].items():
                 if fates & {LETTER, ABSENT}:
@@ -117,7 +174,10 @@ class ShopModel:
             backup.send(number)
         for sink in STREAM_SINKS:
             for number, fates in self.fates[sink].items():
-                backup.fates[sink].setdefault(number, {ABSENT}).update(fates - {LETTER, ABSENT})
+                then = backup.fates[sink].setdefault(number, {ABSENT})
+                if written := fates - {LETTER, ABSENT} - then:
+                    then |= written
+                    backup.forked.add(number)
         return backup
 
     def _behind(self, letters):
@@ -128,6 +188,8 @@ class ShopModel:
 
     def _fate(self, result, number):
         program = self.program
+        if self._is_forgotten(result, number):
+            return ABSENT
         if number in self.lost and (result in OF_PAYMENTS or "source" not in program.parts):
             return ABSENT
         if any(records.fails(step, number) for step in program.broken.intersection(PATHS[result])):
@@ -136,14 +198,14 @@ class ShopModel:
 
     def _read_again(self, result, number, may_lack):
         fates = {self._fate(result, number)}
-        if LETTER in fates and number in self.dropped:
+        if (LETTER in fates and number in self.dropped) or self._is_of_forgotten(number):
             fates.add(ABSENT)
         if may_lack and number in self.expired and result not in OF_PAYMENTS:
             fates.add(ABSENT)
         return fates
 
     def _key(self, result, number):
-        if result == "minutes":
+        if result in ("minutes", "merged"):
             time_ms = records.time_of(number)
             return records.user_of(number), time_ms - time_ms % (self.program.minutes * 60_000)
         of = {"totals": records.shelf_of, "forward": records.payee_of}
@@ -182,6 +244,9 @@ class ShopModel:
                 if key != self._key(result, number):
                     raise BrokenRuleError(rule, f"{what} has a wrong key", f"{result}, {key}")
                 found[number] = revision
+        for number in records.ARCHIVED if result == "merged" else ():
+            if number not in found and not self.forgotten[records.user_of(number)]:
+                raise BrokenRuleError(rule, "a window lacks a record of the history", number)
         for number, fates in self.fates[result].items():
             has_letter = any((step, number) in seen.letters for step in PATHS[result])
             fate = found.get(number, LETTER if has_letter and LETTER in fates else ABSENT)
@@ -191,6 +256,8 @@ class ShopModel:
                 detail = (
                     f"{number} in {result} is {fate}, not {' or '.join(sorted(map(str, fates)))}"
                 )
+                if self._is_forgotten(result, number):
+                    raise BrokenRuleError(rule, f"{what} has a forgotten record", detail)
                 if fate != ABSENT:
                     raise BrokenRuleError(rule, f"{what} has a result of other code", detail)
                 if LETTER in fates:

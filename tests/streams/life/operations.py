@@ -4,9 +4,11 @@ from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, replace
 
+from flowlog.streams.control.version_diff import diff_versions
 from tests.streams.life.advice import enter
+from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import DERIVED, FOLDS, NEEDS, SINKS
-from tests.streams.life.records import FAILING
+from tests.streams.life.records import FAILING, USERS
 
 OPERATIONS = {}
 
@@ -38,9 +40,9 @@ def one_of(life, choices):
     return life.random.choice(choices)
 
 
-def revised(life):
+def revised(life, table=None):
     """The program with another function for a table. A step may also break, or be fixed."""
-    program = life.program.raised("revisions", one_of(life, life.program.having(FOLDS)))
+    program = life.program.raised("revisions", table or one_of(life, life.program.having(FOLDS)))
     if life.chance(0.5):
         return program
     return replace(program, broken=program.broken ^ {one_of(life, program.having(FAILING))})
@@ -48,7 +50,12 @@ def revised(life):
 
 def add(life, choices, *, backfill):
     parts, backfilled = life.program.parts, life.program.backfilled
-    new = {one_of(life, [x for x in choices if x not in parts and parts >= NEEDS.get(x, set())])}
+    new = {
+        one_of(
+            life,
+            [x for x in choices if x not in parts and parts >= NEEDS.get(x, set()) - {"checked"}],
+        )
+    }
     backfilled = backfilled | new if backfill else backfilled - new
     life.edit(replace(life.program, parts=parts | new, backfilled=backfilled))
     life.deploy()
@@ -80,7 +87,7 @@ def revert_code(life):
     """Deploy the previous code of this version again."""
     now = life.program
     earlier = [one.model.program for one in life.snapshots]
-    earlier = [replace(one, version=now.version) for one in earlier]
+    earlier = [replace(one, version=now.version, is_erasable=now.is_erasable) for one in earlier]
     if not (earlier := [one for one in earlier if one != now]):
         change_function(life)
         life.check()
@@ -90,7 +97,7 @@ def revert_code(life):
 
 @operation()
 def add_table(life):
-    add(life, FOLDS, backfill=False)
+    add(life, ("counted", "totals", "minutes", "turnover"), backfill=False)
 
 
 @operation()
@@ -122,6 +129,35 @@ def backfill_table(life):
     add(life, ("counted", "totals", "turnover"), backfill=True)
 
 
+@operation()
+def backfill_window(life):
+    add(life, ["minutes"], backfill=True)
+
+
+@operation()
+def backfill_derived_table(life):
+    add(life, DERIVED, backfill=True)
+
+
+@operation()
+def backfill_sink(life):
+    add(life, SINKS, backfill=True)
+
+
+@operation()
+def load_history(life):
+    add(life, ["merged"], backfill=False)
+
+
+@operation()
+def migrate(life):
+    program = life.program
+    steps = [one for one in program.having((*FOLDS, "remind")) if program.forms.get(one, 0) < 2]
+    step = one_of(life, steps)
+    life.edit(replace(program.raised("forms", step), migrated=program.migrated | {step}))
+    life.deploy()
+
+
 # Commands
 
 
@@ -132,6 +168,75 @@ def rebuild(life):
         program = replace(program, minutes=program.minutes + 2)
     next_version(life, program)
     enter(life, "flowlog app rebuild shop.py")
+
+
+@operation("mails", "reminders", "totals", "forward")
+def rebuild_table(life):
+    table = one_of(life, life.program.having(FOLDS))
+    next_version(life, revised(life, table))
+    enter(life, f"flowlog app rebuild shop.py --table {table}")
+
+
+@operation(is_quiet=True)
+def hold_and_promote(life):
+    """The diff is true, and a held version changes nothing."""
+    next_version(life, revised(life, "spent"))
+    enter(life, "flowlog app rebuild shop.py --hold")
+    if not life.versions().next:  # A refusal has advised another way.
+        return
+    held, life.program = life.program, life.model.program
+    life.check()
+    if not life.model.expired and not life.model.dropped and not life.letters():
+        _check_diff(life, held)
+    life.sell(3)
+    life.check()
+    life.program = held
+    enter(life, "flowlog app promote shop.py")
+
+
+def _check_diff(life, held):
+    old, new = dict(life.look().rows["spent"]), life.model.batch("spent", held)
+    changed = [key for key in old.keys() & new.keys() if old[key] != new[key]]
+    expected = len(new.keys() - old.keys()), len(changed), len(old.keys() - new.keys())
+    diff = diff_versions(life.simulation.admin, "shop", life.load(held).topology())
+    found = [(x.added, x.changed, x.removed) for x in diff.tables if x.table == "spent"]
+    if found != [expected]:
+        raise BrokenRuleError(2, "the diff is wrong", f"{found}, not {expected}")
+
+
+@operation()
+def rollback(life):
+    if life.model.previous is None:
+        life.random.choice((rebuild, rebuild_table))(life)
+        life.sell(3)
+        life.check()
+    if life.model.previous is None:
+        raise NotNowError
+    life.edit(life.model.previous[0])
+    enter(life, "flowlog app rollback shop.py")
+
+
+@operation()
+def repartition(life):
+    count = len(life.cluster.topics[f"{life.program.id}-spent-changelog"])
+    if count > 4:
+        raise NotNowError
+    enter(life, f"flowlog app repartition shop.py {2 * count}")
+
+
+@operation(*SINKS)
+def resync_sink(life):
+    sink = one_of(life, life.program.having(SINKS))
+    life.tell(f"somebody deletes rows from the target of {sink}")
+    del life.outside.targets[sink].rows[::2]
+    enter(life, f"flowlog sink resync shop.py {sink}")
+
+
+@operation(is_quiet=True)
+def forget(life):
+    user = one_of(life, USERS)
+    enter(life, f"flowlog app forget shop.py --key {user}")
+    life.register(user)
 
 
 @operation()
@@ -180,6 +285,16 @@ def expire_input(life):
         for log in life.cluster.topics.get(topic, ()):
             log.start_offset = log.stable_offset
     life.model.expired |= life.model.numbers
+
+
+@operation()
+def grow_input(life):
+    """Somebody adds partitions to the orders while the workers are stopped."""
+    if (count := len(life.cluster.topics["orders"])) > 4:
+        raise NotNowError
+    life.stop()
+    life.simulation.admin.add_partitions("orders", 2 * count)
+    life.sell(4)
 
 
 def a_dump(life):

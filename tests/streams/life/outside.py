@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import flowlog as fl
 from flowlog.streams.connectors.protocols import Chunk, SinkInfo, SourceInfo
 from tests.streams.life.program import SINKS
-from tests.streams.life.records import Order, time_of, user_of
+from tests.streams.life.records import ARCHIVED, Order, time_of, user_of
 
 
 class Outside:
@@ -13,18 +13,21 @@ class Outside:
 
     def __init__(self, use):
         self.origin, self.calls = OrderFeed(use), []
+        self.archive = OrderFeed(use, ARCHIVED)
         self.targets = {sink: Database(use) for sink in SINKS}
 
 
 class OrderFeed:
+    """It ends after `numbers`, if those are given."""
+
     info = SourceInfo(description="orders", key=str, value=Order)
 
-    def __init__(self, use):
-        self.numbers, self._use = [], use
+    def __init__(self, use, numbers=()):
+        self.numbers, self._use, self._ends = list(numbers), use, bool(numbers)
 
     def read(self, run):
         at = run.positions.get("at", 0)
-        while True:
+        while not self._ends or at < len(self.numbers):
             if numbers := self.numbers[at : at + 3]:
                 self._use()
                 at += len(numbers)
@@ -38,16 +41,16 @@ class Database:
     info = SinkInfo(kind="list", description="rows", batch_records=5)
 
     def __init__(self, use):
-        self.rows, self.offsets, self.use = [], {}, use
+        self.rows, self.offsets, self.checksums, self.use = [], {}, {}, use
 
     def open(self, run):
         return nullcontext(DatabaseWriter(self, run))
 
     def dump(self):
-        return list(self.rows), dict(self.offsets)
+        return list(self.rows), dict(self.offsets), dict(self.checksums)
 
     def restore(self, dump):
-        self.rows, self.offsets = list(dump[0]), dict(dump[1])
+        self.rows, self.offsets, self.checksums = (one.copy() for one in dump)
 
 
 class DatabaseWriter:
@@ -55,11 +58,24 @@ class DatabaseWriter:
         self._database, self._run = database, run
 
     def stored_offsets(self):
-        return {n: at for (id, n), at in self._database.offsets.items() if id == self._run.id}
+        return self._own(self._database.offsets)
+
+    def stored_checksums(self):
+        return self._own(self._database.checksums)
+
+    def _own(self, stored):
+        return {n: value for (id, n), value in stored.items() if id == self._run.id}
+
+    def may_start_over(self):
+        return True
+
+    def start_over(self, offsets):
+        self._database.restore(([], {(self._run.id, n): at for n, at in offsets.items()}, {}))
 
     def write(self, batch):
         database, place = self._database, (self._run.id, batch.partition)
-        database.use()
+        use = (lambda: None) if self._run.is_resync else database.use
+        use()
         if database.offsets.get(place) != batch.stored_offset:
             raise RuntimeError("another worker has written")
         for key, value, *_ in batch.rows:
@@ -67,4 +83,5 @@ class DatabaseWriter:
                 ((key.key, key.start) if isinstance(key, fl.Windowed) else key, value)
             )
         database.offsets[place] = batch.next_offset
-        database.use()
+        database.checksums[place] = batch.checksum
+        use()

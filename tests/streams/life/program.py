@@ -43,6 +43,13 @@ STEPS = {
         def minutes(row: {form}, order: Order) -> {form}:
             return {form}([*marks_of(row), mark(order.number, {revision})])
     """,
+    "merged": """
+        archive = app.source("archive", outside.archive, history=True)
+
+        @app.table(orders.merge(archive), window=fl.tumbling("{minutes}m"))
+        def merged(row: {form}, order: Order) -> {form}:
+            return {form}([*marks_of(row), mark(order.number, {revision})])
+    """,
     "names": """
         names = app.table("names", key=str, value=str)
     """,
@@ -92,7 +99,7 @@ STEPS = {
             return order
     """,
     "accounts": """
-        accounts = app.aggregate("accounts", state=Account)
+        accounts = app.aggregate("accounts", state=Account{erasable})
 
         @accounts.command
         def pay(account: Account, command: Pay) -> Paid:
@@ -126,7 +133,12 @@ STEPS = {
             return {form}([*marks_of(row), mark(order.number, {revision})])
     """,
 }
-FOLDS = "spent", "counted", "totals", "minutes", "turnover"
+MIGRATION = """
+@{step}.migrate
+def _(old: Marks{old}) -> Marks{new}:
+    return Marks{new}(old.marks{old})
+"""
+FOLDS = "spent", "counted", "totals", "minutes", "turnover", "merged"
 DERIVED = "odd", "named", "overall"
 TABLE_SINKS = {f"{table}-copy": table for table in ("spent", "totals", "minutes", "odd")}
 STREAM_SINKS = {
@@ -159,14 +171,17 @@ class Program:
     """One state of the code.
 
     backfilled: the parts with `backfill=True`. broken: the steps that fail on some records.
+    migrated: the steps with a migration from each earlier class of their state.
     revisions, forms: by step, how often its function, or the class of its state, has changed.
     """
 
     parts: frozenset
     version: int = 1
     skips: bool = False
+    is_erasable: bool = False
     backfilled: frozenset = frozenset()
     broken: frozenset = frozenset()
+    migrated: frozenset = frozenset()
     revisions: dict = field(default_factory=dict)
     forms: dict = field(default_factory=dict)
     minutes: int = 1
@@ -198,6 +213,10 @@ class Program:
     def text(self):
         pieces = [self._filled(HEAD, "checked")]
         pieces += [self._filled(STEPS[step], step) for step in self.having(STEPS)]
+        for step in self.having(sorted(self.migrated)):
+            pieces += [
+                MIGRATION.format(step=step, old=n, new=n + 1) for n in range(self.forms[step])
+            ]
         for sink in self.having(SINKS):
             line = f"{SINKS[sink]}.to(outside.targets[{sink!r}], name={sink!r}{{backfill}})\n"
             pieces.append(self._filled(line, sink))
@@ -217,6 +236,7 @@ class Program:
             else 'app.topic("orders", key=str, value=Order)',
             fail=f"fail({part!r}, order.number)" if part in self.broken else "pass",
             backfill=", backfill=True" if part in self.backfilled else "",
+            erasable=", erasable=True" if self.is_erasable else "",
             revision=self.revisions.get(part, 0),
             form=f"Marks{self.forms.get(part, 0)}",
             spent_form=f"Marks{self.forms.get('spent', 0)}",

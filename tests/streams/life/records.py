@@ -8,6 +8,8 @@ USERS = "ada", "bob", "cy", "eve"
 GAP_MS = 20_000
 """The event time between two orders."""
 TIMER_MS = 90_000
+ARCHIVED = -2, -30, -7, -41, -1, -16, -55, -4
+"""The orders from before the app's time, as they come from its archive."""
 FAILING = "checked", "spent", "totals", "forward", "turnover", "counted", "notify"
 """The steps that can be broken. Each then fails on its own share of the numbers."""
 
