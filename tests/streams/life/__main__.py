@@ -36,6 +36,7 @@ def report(lives, names):
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
+    parser.add_argument("--first", type=int, default=0, metavar="SEED")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print its program and events")
     parser.add_argument("--only", nargs="+", choices=OPERATIONS, default=list(OPERATIONS))
     parser.add_argument("--processes", type=int)
@@ -44,7 +45,8 @@ if __name__ == "__main__":
         biography = run(options.replay, options.only)
         print(*biography.details, biography, sep="\n")
         sys.exit(bool(biography.kind))
+    seeds = range(options.first, options.first + options.seeds)
     gc.freeze()  # Otherwise each full collection walks through all modules.
     with Pool(options.processes) as pool:
-        lives = pool.map(partial(run, names=options.only), range(options.seeds), chunksize=5)
+        lives = pool.map(partial(run, names=options.only), seeds, chunksize=2)
     sys.exit(bool(report(lives, options.only)))

@@ -5,8 +5,6 @@ from dataclasses import replace
 from itertools import pairwise
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.forget import apply_forget, survey_forget
-from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.offset_checks import missing_input
 from flowlog.streams.control.reset import connector_notes
@@ -208,14 +206,8 @@ def repartition(life, words):
 
 @command("app forget")
 def forget(life, words):
-    topology, key = life.load().topology(), words[2]
-
-    def run(admin):
-        plan = survey_forget(admin, topology, plan_forget(topology, key, lambda _: key.encode()))
-        apply_forget(admin, topology, plan, admin.clock.sleep)
-
-    life.finish(run, steps=4)
-    life.model.forget(key)
+    life.finish(commands.forget(life.load(), words[2]), steps=4)
+    life.model.forget(words[2])
 
 
 @command("sink resync")

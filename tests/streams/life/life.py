@@ -111,7 +111,7 @@ class Life:
         self.tell("deploy worker by worker" if is_rolling else "start the workers")
         if not is_rolling:
             self.stop()
-        self.model.deploy(self.program)
+        self.model.deploy(self.program, is_rolling=is_rolling)
         self.simulation.deploy(self.load(), is_rolling=is_rolling)
         self.simulation.start_workers(self.random.choice((1, 1, 1, 2)))
         self.is_running = True

@@ -10,7 +10,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from tests.streams.life import records
-from tests.streams.life.program import DERIVED, FOLDS, STREAM_SINKS, TABLE_SINKS
+from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, STREAM_SINKS, TABLE_SINKS, WINDOWS
 
 LETTER, ABSENT = "a dead letter", "absent"
 PATHS = {
@@ -18,7 +18,9 @@ PATHS = {
     "counted": ("counted",),
     "totals": ("checked", "totals"),
     "minutes": ("checked",),
+    "visits": (),
     "merged": (),
+    "imported": (),
     "turnover": ("turnover",),
     "accounts": (),
     "forward": ("forward",),
@@ -56,6 +58,8 @@ class ShopModel:
         self.numbers = set()
         self.in_flight = set()
         """The records since the last check: any code since then may have read them."""
+        self.leaving = None
+        """The earlier program during a rolling deploy: its workers may still read new records."""
         self.expired = set()
         self.lost = set()
         """The records that a restore of the broker has removed. A source reads its own again."""
@@ -76,9 +80,11 @@ class ShopModel:
             numbers.add(number)
         for result in self.program.having(PATHS):
             self.fates[result][number] = {self._fate(result, number)}
+            self.fates[result][number].add(self._fate(result, number, self.leaving))
 
-    def deploy(self, program):
+    def deploy(self, program, *, is_rolling=False):
         old, self.program = self.program, program
+        self.leaving = old if is_rolling else None
         for result in program.having(PATHS):
             fates = self.fates[result]
             for number in self.numbers:
@@ -131,11 +137,10 @@ class ShopModel:
 
     def batch(self, table, program):
         """The rows that other code gives for all records."""
-        other, rows = deepcopy(self), defaultdict(list)
-        other.program = program
+        rows = defaultdict(list)
         for number in sorted(self.numbers):
-            if (fate := other._fate(table, number)) not in (LETTER, ABSENT):
-                rows[other._key(table, number)].append(records.mark(number, fate))
+            if (fate := self._fate(table, number, program)) not in (LETTER, ABSENT):
+                rows[self._key(table, number)].append(records.mark(number, fate))
         return rows
 
     def _is_of_forgotten(self, number):
@@ -186,8 +191,8 @@ class ShopModel:
                 if step in PATHS[result] and number in fates:
                     yield result, number, fates[number]
 
-    def _fate(self, result, number):
-        program = self.program
+    def _fate(self, result, number, program=None):
+        program = program or self.program
         if self._is_forgotten(result, number):
             return ABSENT
         if number in self.lost and (result in OF_PAYMENTS or "source" not in program.parts):
@@ -205,7 +210,7 @@ class ShopModel:
         return fates
 
     def _key(self, result, number):
-        if result in ("minutes", "merged"):
+        if result in (*WINDOWS, *HISTORIES):
             time_ms = records.time_of(number)
             return records.user_of(number), time_ms - time_ms % (self.program.minutes * 60_000)
         of = {"totals": records.shelf_of, "forward": records.payee_of}
@@ -230,7 +235,7 @@ class ShopModel:
             _compare(3, "a table's sink", sink, dict(seen.rows[sink]), table)
         if repeated := set(seen.calls) - self.may_call:
             raise BrokenRuleError(1, "outside calls are repeated", sorted(repeated))
-        self.in_flight, self.may_call = set(), set()
+        self.in_flight, self.may_call, self.leaving = set(), set(), None
 
     def _check_records(self, result, seen):
         rule, what = (2, "a table") if result in FOLDS else (3, "a stream's sink")
@@ -244,7 +249,7 @@ class ShopModel:
                 if key != self._key(result, number):
                     raise BrokenRuleError(rule, f"{what} has a wrong key", f"{result}, {key}")
                 found[number] = revision
-        for number in records.ARCHIVED if result == "merged" else ():
+        for number in records.ARCHIVED if result in HISTORIES else ():
             if number not in found and not self.forgotten[records.user_of(number)]:
                 raise BrokenRuleError(rule, "a window lacks a record of the history", number)
         for number, fates in self.fates[result].items():

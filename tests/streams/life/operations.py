@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from flowlog.streams.control.version_diff import diff_versions
 from tests.streams.life.advice import enter
 from tests.streams.life.model import BrokenRuleError
-from tests.streams.life.program import DERIVED, FOLDS, NEEDS, SINKS
+from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, NEEDS, SINKS, WINDOWS
 from tests.streams.life.records import FAILING, USERS
 
 OPERATIONS = {}
@@ -131,7 +131,7 @@ def backfill_table(life):
 
 @operation()
 def backfill_window(life):
-    add(life, ["minutes"], backfill=True)
+    add(life, WINDOWS, backfill=True)
 
 
 @operation()
@@ -146,7 +146,7 @@ def backfill_sink(life):
 
 @operation()
 def load_history(life):
-    add(life, ["merged"], backfill=False)
+    add(life, HISTORIES, backfill=False)
 
 
 @operation()

@@ -50,6 +50,18 @@ STEPS = {
         def merged(row: {form}, order: Order) -> {form}:
             return {form}([*marks_of(row), mark(order.number, {revision})])
     """,
+    "visits": """
+        @app.table(orders, window=fl.tumbling("{minutes}m", grace="6h"){backfill})
+        def visits(row: {form}, order: Order) -> {form}:
+            return {form}([*marks_of(row), mark(order.number, {revision})])
+    """,
+    "imported": """
+        attic = app.source("attic", outside.archive, history=True)
+
+        @app.table(orders.merge(attic), window=fl.tumbling("{minutes}m"))
+        def imported(row: {form}, order: Order) -> {form}:
+            return {form}([*marks_of(row), mark(order.number, {revision})])
+    """,
     "names": """
         names = app.table("names", key=str, value=str)
     """,
@@ -138,7 +150,9 @@ MIGRATION = """
 def _(old: Marks{old}) -> Marks{new}:
     return Marks{new}(old.marks{old})
 """
-FOLDS = "spent", "counted", "totals", "minutes", "turnover", "merged"
+WINDOWS = "minutes", "visits"
+HISTORIES = "merged", "imported"
+FOLDS = "spent", "counted", "totals", "turnover", *WINDOWS, *HISTORIES
 DERIVED = "odd", "named", "overall"
 TABLE_SINKS = {f"{table}-copy": table for table in ("spent", "totals", "minutes", "odd")}
 STREAM_SINKS = {

@@ -4,7 +4,7 @@ import random
 import traceback
 from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import product
+from itertools import combinations, product
 
 from tests.streams.accepted_apps import Warnings
 from tests.streams.life.advice import enter
@@ -13,6 +13,8 @@ from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.operations import OPERATIONS, NotNowError, fix_all
 from tests.streams.life.program import CHOICES, Program, with_needs
 from tests.streams.life.records import FAILING
+
+APPS_MAX = 10
 
 
 @dataclass
@@ -29,12 +31,9 @@ class Biography:
         return "\n    ".join([f"  seed {self.seed}", *self.story])
 
 
-def draw(seed, names=None):
-    """The seed's program and operations. Consecutive seeds go through all pairs of operations."""
-    pick, names = random.Random(seed), list(names or OPERATIONS)
-    pairs = list(product(names, names))
-    random.Random(0).shuffle(pairs)
-    chosen = list(pairs[seed % len(pairs)])
+def draw(pick, pair, names):
+    """A program, and operations that include the pair."""
+    chosen = list(pair)
     for _ in range(pick.choice((1, 1, 2))):
         chosen.insert(pick.choice((0, len(chosen))), pick.choice(names))
     needed = [pick.choice(OPERATIONS[name].needs) for name in chosen if OPERATIONS[name].needs]
@@ -66,7 +65,19 @@ def live(seed, program, operations):
 
 
 def run(seed, names=None):
-    return live(seed, *draw(seed, names))
+    """Consecutive seeds go through all pairs of operations.
+
+    If an operation of the seed's pair finds nothing to act on, the seed draws another app.
+    """
+    pick, names = random.Random(seed), list(names or OPERATIONS)
+    pairs = list(product(names, names))
+    random.Random(0).shuffle(pairs)
+    pair = pairs[seed % len(pairs)]
+    for _ in range(APPS_MAX):
+        biography = live(seed, *draw(pick, pair, names))
+        if biography.kind or pair in combinations(biography.done, 2):
+            break
+    return biography
 
 
 def _operate(life, name):
