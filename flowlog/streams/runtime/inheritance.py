@@ -1,4 +1,4 @@
-"""Gives a task of a new version what its switched-off steps would have put into its position."""
+"""Gives a new version's task the times and facts that it lacks for skipped steps or expired input."""
 
 from __future__ import annotations
 
@@ -39,3 +39,26 @@ def inherit(
             readers = topology.sub_topology_of(name).sources
             if any(one.topic.name == name and one.node in topology.off for one in readers):
                 sent.time_ms = max(sent.time_ms, old.sent.get(topology.topic_in(live, name), -1))
+
+
+def skip_expired_time(
+    task: Task, topology: Topology, live: str, positions: Mapping[TopicPart, TaskPosition]
+) -> None:
+    """For a task whose input has partly expired, perhaps with the record that had the latest time.
+
+    Once the task has read all the rest, it takes the live version's times. That closes the windows
+    which the live version has written already.
+    """
+    progress = task.progress
+    parts = {topic: (topology.topic_in(live, topic), task.partition) for topic in task.topics}
+    olds = {topic: positions[part] for topic, part in parts.items() if part in positions}
+    if any(one.is_repartition for one in task.sub_topology.sources) or any(
+        progress.processed_offset(topic) < old.offset for topic, old in olds.items()
+    ):
+        return
+    for old in olds.values():
+        if old.stream_time_ms > task.stream_time_ms:
+            progress.advance_to(old.stream_time_ms)
+            task.pipeline.process_stages()
+        for name, sent in progress.marks.sent.items():
+            sent.time_ms = max(sent.time_ms, old.sent.get(topology.topic_in(live, name), -1))

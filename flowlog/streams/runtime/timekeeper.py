@@ -91,12 +91,10 @@ class Timekeeper:
                 task.progress.note_alive()
             self._check(task, now_s, conditions)
             # A new version must close the windows of a history before it may write results.
-            if (
-                guard.drain_request
-                and not (task.calls.is_waiting or task.history.is_holding)
-                and guard.hand_over(task)
-            ):
-                task.progress.finish(guard.drain_request, now_s)
+            if guard.drain_request and not (task.calls.is_waiting or task.history.is_holding):
+                with self._steps.calling(task):
+                    if guard.hand_over(task):
+                        task.progress.finish(guard.drain_request, now_s)
 
     def _check(self, task: Task, now_s: float, conditions: Conditions) -> None:
         due = task.progress.check(now_s, conditions)

@@ -60,7 +60,7 @@ from flowlog.streams.topology.rekeying import has_state
 from flowlog.streams.topology.switched_off import without_steps
 from flowlog.streams.topology.topology import Topology
 
-from .inheritance import inherit
+from .inheritance import inherit, skip_expired_time
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
@@ -240,7 +240,9 @@ class VersionGuard:
             return False
         live = application_id(self._app, self._log.versions.live)
         inherit(task, self._topology, live, self._live_positions)
-        return True
+        if any(one.topic in task.topics for one in self._log.versions.missed):
+            skip_expired_time(task, self._topology, live, self._live_positions)
+        return not task.calls.is_waiting
 
     def check(self) -> None:
         """Read the version log to its end.

@@ -313,3 +313,16 @@ def test_a_table_that_needs_a_migration_is_not_copied():
         till.sell(1)
         with refused("CANNOT_REBUILD", "has not run its migration"):
             till.switch(2, tables=["spent"])
+
+
+def test_windows_are_handed_over_although_all_their_input_has_expired():
+    def more(app, orders):
+        orders.count(name="recent", window=fl.tumbling("5s"), emit="close").to("closed")
+
+    with Till(more=more) as till:
+        till.sell(3, 6, 12)
+        expire(till, "orders", 3)
+        till.switch(2, accepts_missing_input=True)
+        written = len(list(till.simulation.cluster.read("closed")))
+        till.sell(0, 15, 18, 21)  # The first one is late, as it would be without the rebuild.
+        assert [x.value() for x in till.simulation.cluster.read("closed")][written:] == [b"2"]
