@@ -10,7 +10,7 @@ from flowlog.streams.control.erasure_log import ErasureLog
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.transports.memory.machine import Killed
 from flowlog.testing.workers import Faults, WorkerSimulation
-from tests.streams.simulation.commands import forget, rebuild, repartition, reset
+from tests.streams.simulation.commands import forget, rebuild, repartition, reset, rollback
 from tests.streams.simulation.shop import Shop
 from tests.streams.test_erasable_aggregates import diary
 
@@ -167,3 +167,25 @@ def test_a_rebuild_reads_the_events_that_were_not_erased(seed):
         simulation.settle()
         assert rows(simulation, "diary.v2-counts-changelog") == {"ada": 2, "bob": 4}
         assert len([x for x in simulation.cluster.read("diary-notes-secrets") if x.value()]) == 3
+
+
+@pytest.mark.parametrize("tables", [(), ("two-hops",)])
+def test_a_rollback_brings_no_old_record_back_and_keeps_the_new_ones(tables):
+    with closing(WorkerSimulation(lists(), 0)) as simulation:
+
+        def sell(*orders):
+            for order in orders:
+                row = customer(order).encode(), b"%d" % order, 10_000, None, None
+                simulation.write("orders", row)
+            simulation.settle()
+
+        simulation.start_workers(1)
+        sell(0, 1)
+        run(simulation, rebuild(simulation, lists(2), tables=tables))
+        sell(2, 3)
+        run(simulation, forget(lists(2), "1", CHOSEN))
+        sell(4, 5)
+        run(simulation, rollback(simulation, lists()))
+        sell(6, 7)
+        for topic in "out", *(f"shop-{table}-changelog" for table in CHOSEN):
+            assert rows(simulation, topic) == {"0": [0, 2, 4, 6], "1": [5, 7]}, topic
