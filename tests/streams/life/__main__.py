@@ -9,6 +9,7 @@ from itertools import combinations, product
 from multiprocessing import Pool
 
 from tests.streams.life.operations import OPERATIONS
+from tests.streams.life.planted import BUGS, search
 from tests.streams.life.runs import run
 
 
@@ -33,12 +34,23 @@ def report(lives, names):
     return failed_count
 
 
+def report_bugs(lives):
+    """Print the life that has found each planted bug. Return how many bugs were missed."""
+    missed_count = 0
+    for name, one in zip(BUGS, lives, strict=True):
+        print(f"{name}: {f'seed {one.seed}, {one.kind}' if one else 'NOT FOUND'}", flush=True)
+        missed_count += one is None
+    print(f"{len(BUGS) - missed_count} of {len(BUGS)} planted bugs were found")
+    return missed_count
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
     parser.add_argument("--first", type=int, default=0, metavar="SEED")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print its program and events")
     parser.add_argument("--only", nargs="+", choices=OPERATIONS, default=list(OPERATIONS))
+    parser.add_argument("--bugs", action="store_true", help="search for the planted bugs")
     parser.add_argument("--processes", type=int)
     options = parser.parse_args()
     if options.replay is not None:
@@ -48,5 +60,11 @@ if __name__ == "__main__":
     seeds = range(options.first, options.first + options.seeds)
     gc.freeze()  # Otherwise each full collection walks through all modules.
     with Pool(options.processes) as pool:
-        lives = pool.map(partial(run, names=options.only), seeds, chunksize=2)
+        if options.bugs:
+            sys.exit(bool(report_bugs(pool.imap(partial(search, seeds=seeds), BUGS))))
+        lives = []
+        for biography in pool.imap(partial(run, names=options.only), seeds):
+            lives.append(biography)
+            if biography.kind or len(lives) % 50 == 0:
+                print(f"seed {biography.seed}: {biography.kind or 'passed'}", file=sys.stderr)
     sys.exit(bool(report(lives, options.only)))

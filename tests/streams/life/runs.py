@@ -64,15 +64,16 @@ def live(seed, program, operations):
     return biography
 
 
-def run(seed, names=None):
-    """Consecutive seeds go through all pairs of operations.
-
-    If an operation of the seed's pair finds nothing to act on, the seed draws another app.
-    """
-    pick, names = random.Random(seed), list(names or OPERATIONS)
-    pairs = list(product(names, names))
+def pair_of(seed, names=None):
+    """Consecutive seeds go through all ordered pairs of operations."""
+    pairs = list(product(names or OPERATIONS, repeat=2))
     random.Random(0).shuffle(pairs)
-    pair = pairs[seed % len(pairs)]
+    return pairs[seed % len(pairs)]
+
+
+def run(seed, names=None, pair=None):
+    """If an operation of the pair finds nothing to act on, the seed draws another app."""
+    pick, names, pair = random.Random(seed), list(names or OPERATIONS), pair or pair_of(seed, names)
     for _ in range(APPS_MAX):
         biography = live(seed, *draw(pick, pair, names))
         if biography.kind or pair in combinations(biography.done, 2):

@@ -2,15 +2,15 @@
 
 import pytest
 
+from tests.streams.life import planted
+from tests.streams.life.operations import OPERATIONS
 from tests.streams.life.program import Program, with_needs
 from tests.streams.life.runs import live, run
 from tests.streams.simulation.planted import Bug
 
-SAMPLED = (
-    *("change_function", "revert_code", "add_table"),
-    *("replay_letters", "drop_letters", "expire_input"),
-)
-"""The operations that keep the rules in every app."""
+NAMES = list(OPERATIONS)
+PAIRS = list(zip(NAMES, reversed(NAMES), strict=True))
+"""Each operation comes first once, and second once."""
 STORIES = {
     "rebuild": ("totals ledger forward reminders", "", "backfill_table rebuild"),
     "reset": ("spent-copy turnover forward", "spent", "change_form add_derived_table"),
@@ -43,11 +43,12 @@ def tell(story):
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(1, 30))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(1, len(PAIRS)))]
 )
 def test_a_random_life_keeps_the_rules(seed):
-    biography = run(seed, SAMPLED)
+    biography = run(seed, pair=PAIRS[seed])
     assert not biography.kind, str(biography)
+    assert set(PAIRS[seed]) <= set(biography.done)
 
 
 @pytest.mark.parametrize("story", STORIES)
@@ -68,3 +69,16 @@ def test_a_planted_bug_breaks_a_rule(name):
     story, bug = BUGS[name]
     with bug.planted():
         assert tell(story).kind.startswith("rule ")
+
+
+@pytest.mark.parametrize("name", planted.BUGS)
+def test_a_bug_can_still_be_planted(name):
+    operation, bug = planted.BUGS[name]
+    function, wrong = bug.compiled()
+    assert operation in OPERATIONS
+    assert function.__name__ == wrong.co_name
+
+
+@pytest.mark.thorough
+def test_random_lives_find_a_planted_bug():
+    assert planted.search("windows close before a history has ended", range(1_000))
