@@ -48,9 +48,12 @@ def follow(life, error, line=""):
     life.followed.append(str(error))
     if life.followed.count(str(error)) > REPEATS_MAX or len(life.followed) > 10 * REPEATS_MAX:
         raise BrokenRuleError(4, f"the advice of {error.code} does not help", error)
+    if "empty the target, and add --emptied --accept-gap" in error.hint and life.doubled:
+        life.outside.targets[line.split()[4]].rows.clear()
+        return f"{line} --emptied --accept-gap"
     if line and (flag := re.search(r"--accept-[a-z-]+", error.hint)):
         return f"{line} {flag[0]}"
-    if line and (flag := re.search(r"rebuild with (--table \S+)", error.hint)):
+    if " rebuild " in line and (flag := re.search(r"rebuild with (--table \S+)", error.hint)):
         return f"{line} {flag[1]}"
     if quoted := re.search(r"flowlog sink resync \S+ [\w-]+( --accept-gap)?", error.hint):
         enter(life, quoted[0])
@@ -59,8 +62,8 @@ def follow(life, error, line=""):
         if phrase in error.hint:
             remedy(life)
             return line
-    if not error.try_command and re.search(r"version=\S* and run flowlog app rebuild", error.hint):
-        rebuild_instead(life)
+    if re.search(r"version=\S* and run flowlog app rebuild", error.hint):
+        rebuild_instead(life, error)
         return ""
     if not error.try_command:
         hint = re.sub(r"\d+", "N", error.hint)[:50]
@@ -81,11 +84,13 @@ def start_live_version(life):
     life.program = wanted
 
 
-def rebuild_instead(life):
-    wanted, life.program = life.program, life.snapshots[-1].model.program
-    life.settle()
-    life.edit(replace(wanted, version=life.program.version + 1))
-    enter(life, "flowlog app rebuild shop.py")
+def rebuild_instead(life, error):
+    if "start the previous code" in error.hint and not life.is_running:
+        start_live_version(life)
+    named = re.search(r"version=(\d+)", error.hint)
+    version = int(named[1]) if named else life.model.program.version + 1
+    life.edit(replace(life.program, version=version))
+    enter(life, error.try_command or "flowlog app rebuild shop.py")
 
 
 def make_erasable(life):
@@ -121,27 +126,24 @@ REMEDIES = {
 def reset(life, words):
     life.stop()
     life.program = replace(life.program, version=life.model.program.version)
-    app, has_code = life.load(), words[0].endswith(".py")
+    app, has_code = life.load(), words[0].endswith((".py", "APP"))
     topology = app.topology() if has_code else None
     notes = "\n".join(connector_notes("shop", topology, life.cluster.topics))
     is_warned = any(missing_input(life.simulation.admin, ["orders"], topology))
     life.finish(commands.reset(app, has_code=has_code))
-    emptied = re.findall(r"sink (\S+) appends all results again: empty its target", notes)
-    if "get all results again" in notes:
-        emptied = life.program.having(STREAM_SINKS)
-    if "except those of an aggregate's events" in notes:
-        emptied = [sink for sink in emptied if sink != "journal"]
-    for sink in emptied:
-        life.tell(f"empty the target of {sink}, as the command says")
-        life.outside.targets[sink].rows.clear()
+    doubled = re.findall(r"until flowlog sink resync APP (\S+)", notes)
+    if "run flowlog sink resync APP NAME for each" in notes:
+        doubled = [sink for sink in life.program.having(STREAM_SINKS) if sink != "journal"]
     life.model.deploy(life.program)
     life.model.reread_streams()
     life.model.may_call |= life.model.numbers
     life.model.previous = None
     life.model.reset_count += 1
-    life.model.recompute([*FOLDS, *emptied], may_lack=is_warned)
-    for sink in re.findall(r"sink (\S+) .* until flowlog sink resync", notes):
+    life.doubled = doubled
+    for sink in doubled:
         enter(life, f"flowlog sink resync shop.py {sink}")
+    life.doubled = []
+    life.model.recompute([*FOLDS, *doubled], may_lack=is_warned)
 
 
 def _run_version(life, wrapper, words, **options):
@@ -174,7 +176,7 @@ def rebuild(life, words):
     _run_version(life, commands.rebuild, words, tables=tables, holds="--hold" in words)
     if not tables:
         life.model.may_call |= life.model.numbers
-    life.built = tables or FOLDS, "--accept-missing-input" in words
+    life.built = life.model.recomputed(life.program, tables), "--accept-missing-input" in words
     if "--hold" not in words:
         _note_switch(life)
 
@@ -212,7 +214,8 @@ def forget(life, words):
 
 @command("sink resync")
 def resync(life, words):
-    life.finish(commands.resync_sink(life.load(), words[1], **_accepted(words)), steps=5)
+    options = {"is_emptied": "--emptied" in words, **_accepted(words)}
+    life.finish(commands.resync_sink(life.load(), words[1], **options), steps=5)
     life.model.resync(words[1], accepts_gap="--accept-gap" in words)
 
 

@@ -6,8 +6,10 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.change_survey import survey_change
 from flowlog.streams.control.letters import open_letters
 from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.transports.memory.backup import MemoryBackup
@@ -45,6 +47,10 @@ class Life:
         self.simulation.exits, self.cluster.trims, self.cluster.id = [], True, "first"
         self.story, self.snapshots, self.followed = [], [], []
         self.is_running = False
+        self.plan = None
+        """The plan before the last deploy."""
+        self.doubled = []
+        """The sinks whose targets have results from before a reset."""
         self.built = FOLDS, False
         """The tables of the last rebuild, and whether they may lack expired records."""
         self.tell(f"the app: {program.changes_from(Program(frozenset()))}")
@@ -66,6 +72,11 @@ class Life:
 
     def versions(self):
         return VersionLog(self.simulation.admin, "shop").refresh()
+
+    def survey(self):
+        """What `flowlog app plan` says about the program."""
+        admin = self.simulation.admin
+        return survey_change(admin, as_placed(admin, self.load().topology()))
 
     # Traffic
 
@@ -111,7 +122,9 @@ class Life:
         self.tell("deploy worker by worker" if is_rolling else "start the workers")
         if not is_rolling:
             self.stop()
-        self.model.deploy(self.program, is_rolling=is_rolling)
+        self.plan = self.survey()
+        if self.plan.can_start:
+            self.model.deploy(self.program, is_rolling=is_rolling)
         self.simulation.deploy(self.load(), is_rolling=is_rolling)
         self.simulation.start_workers(self.random.choice((1, 1, 1, 2)))
         self.is_running = True
@@ -133,12 +146,24 @@ class Life:
             if not self.is_running:
                 self.deploy()
             try:
-                return self.simulation.settle(quiet_s)
+                self.simulation.settle(quiet_s)
             except FlowlogError as error:
+                self._check_plan(error)
                 self.stop()
                 follow(self, error)
+            else:
+                return self._check_plan(None)
 
     # Checks
+
+    def _check_plan(self, error):
+        """Workers refuse what the plan refuses, in its words. The plan does not open sinks' targets."""
+        refusals = [(one.code, one.hint, one.command) for one in self.plan.findings if one.code]
+        if error is None or error.code == "CONNECTOR_FAILED":
+            if not self.plan.can_start:
+                raise BrokenRuleError(4, "a worker starts against the plan", refusals)
+        elif (error.code, error.hint, error.try_command) not in refusals:
+            raise BrokenRuleError(4, f"the plan does not foresee {error.code}", error) from error
 
     def check(self):
         """Compare the app at rest with the model, and back everything up."""

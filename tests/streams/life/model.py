@@ -102,6 +102,13 @@ class ShopModel:
         for result in self.program.having(results):
             self.fates[result] = {n: self._read_again(result, n, may_lack) for n in self.numbers}
 
+    def recomputed(self, program, named):
+        """By a rebuild with `--table`: also new tables, and those that others are computed from."""
+        tables = {*(named or FOLDS), *(program.parts ^ self.program.parts)}
+        if tables.intersection(program.having(DERIVED)):
+            tables.add("spent")
+        return [one for one in FOLDS if one in tables]
+
     def switch(self, program, tables, *, may_lack):
         """Another version takes over, with these tables recomputed."""
         self.previous = self.program, {table: deepcopy(self.fates[table]) for table in tables}

@@ -174,7 +174,8 @@ def rebuild(life):
 def rebuild_table(life):
     table = one_of(life, life.program.having(FOLDS))
     next_version(life, revised(life, table))
-    enter(life, f"flowlog app rebuild shop.py --table {table}")
+    own = f"flowlog app rebuild shop.py --table {table}"
+    enter(life, own if life.chance(0.5) else life.survey().command)
 
 
 @operation(is_quiet=True)
