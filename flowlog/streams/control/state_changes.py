@@ -11,6 +11,7 @@ from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
 from flowlog.streams.topology.definition import Definition, define
 from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.nodes.decider import ERASABLE
 from flowlog.streams.topology.row_paths import (
     backfilled_steps,
     following_tables,
@@ -137,6 +138,12 @@ def event_problems(topology: Topology, before: Definition) -> Iterator[StateErro
     stores = define(topology, {}).stores if topology.aggregate_topics() else {}
     for name, new in stores.items():
         old = before.stores.get(name, new)
+        if ERASABLE in old.wiring and ERASABLE not in new.wiring:
+            yield StateError(
+                f"aggregate {name} has encrypted events, which it cannot read without {ERASABLE}",
+                code="STEP_CHANGED",
+                hint=f"add {ERASABLE} to this code too",
+            )
         for reason in misread_fields(old.events, new.events) if old.events and new.events else ():
             yield StateError(
                 f"aggregate {name} would misread its stored events: {reason}",
