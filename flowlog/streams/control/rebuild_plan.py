@@ -227,7 +227,10 @@ def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]
         reason = f"the offsets of version {version} of {app} have expired or were deleted"
     else:
         names = {node.name for _, node in topology.stores()}
-        return kept_stores(topology, names.difference(previous.kept))
+        kept = kept_stores(topology, names.difference(previous.kept))
+        if not (unfit := unfit_stores(topology, facts.inventory, kept)):
+            return kept
+        reason = f"the state of {min(unfit)} cannot be copied back: {unfit[min(unfit)]}"
     raise StateError(reason, code="CANNOT_ROLL_BACK", hint=hint)
 
 
