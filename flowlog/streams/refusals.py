@@ -96,6 +96,15 @@ def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> Stat
     )
 
 
+def sink_was_removed(topic: str) -> StateError:
+    """For a sink with `backfill=True` that comes back."""
+    return StateError(
+        f"{topic} lacks results: the app has run without this sink since its backfill began",
+        code="CANNOT_BACKFILL",
+        hint="give the sink a new name= and an empty target, or leave out backfill=True",
+    )
+
+
 def state_type_changed(app: str, table: str, change: str) -> StateError:
     """`change`: see `definition.state_change`."""
     if change == MIGRATED_AWAY:

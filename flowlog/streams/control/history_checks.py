@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Mapping
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.refusals import sink_was_removed
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.backfill import backfills
 from flowlog.streams.topology.compile import in_order
@@ -96,6 +97,8 @@ def _sink_problems(
             code="CANNOT_BACKFILL",
             hint="leave out backfill=True, or give the sink a new name= and an empty target",
         )
+    if any(one.sinks.get(topic) is False for one in commits.positions.values()):
+        yield sink_was_removed(topic)
     is_moved = any(part.topic in inputs and at > 0 for part, at in commits.foreign.items())
     skips_input = not is_live or is_moved or (has_events and not positions)
     if skips_input and topic not in admin.partition_counts():

@@ -19,7 +19,7 @@ from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators import command_records
 from flowlog.streams.operators.decider import SNAPSHOTS, Decider, EventMessage
-from flowlog.streams.refusals import cannot_backfill
+from flowlog.streams.refusals import cannot_backfill, sink_was_removed
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
@@ -198,11 +198,7 @@ class Backfills:
         sinks = {name: is_whole and name in writers for name, is_whole in last.sinks.items()}
         for name, node in writers.items():
             if backfills(node) and not sinks.setdefault(name, True):
-                raise StateError(
-                    f"{name} lacks results: the app has run without this sink since its backfill began",
-                    code="CANNOT_BACKFILL",
-                    hint="give the sink a new name= and an empty target, or leave out backfill=True",
-                )
+                raise sink_was_removed(name)
         return sinks
 
     def _still_present(self, found: Sequence[Backfill]) -> Iterator[Backfill]:
