@@ -8,6 +8,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.offset_checks import missing_input
 from flowlog.streams.control.reset import connector_notes
+from flowlog.testing.workers import NotSettledError
 from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import FOLDS, STREAM_SINKS
 from tests.streams.simulation import commands
@@ -51,6 +52,10 @@ def follow(life, error, line=""):
     if "empty the target, and add --emptied --accept-gap" in error.hint and life.doubled:
         life.outside.targets[line.split()[4]].rows.clear()
         return f"{line} --emptied --accept-gap"
+    if error.hint.endswith("delete the sink's rows from the target, and add --emptied"):
+        life.stop()
+        life.outside.targets[line.split()[4]].rows.clear()
+        return f"{line} --emptied"
     if line and (flag := re.search(r"--accept-[a-z-]+", error.hint)):
         return f"{line} {flag[0]}"
     if " rebuild " in line and (flag := re.search(r"rebuild with (--table \S+)", error.hint)):
@@ -100,6 +105,10 @@ def make_erasable(life):
     life.check()
 
 
+def stay_erasable(life):
+    life.edit(replace(life.program, is_erasable=True))
+
+
 def undo_deploy(life):
     life.edit(life.snapshots[-1].model.program)
 
@@ -113,8 +122,9 @@ def give_up_backfill(life):
 
 REMEDIES = {
     "run the newer code": undo_deploy,
-    "or leave out backfill=True": give_up_backfill,
+    "leave out backfill=True": give_up_backfill,
     "declare it with erasable=True": make_erasable,
+    "add erasable=True to this code": stay_erasable,
     "replay the letters, or drop them": drop_letters,
     "replay or drop them first": drop_letters,
     "start one: it has to finish": start_live_version,
@@ -158,11 +168,17 @@ def _run_version(life, wrapper, words, **options):
 
     try:
         life.finish(unless_done, steps=20, after_kill=lambda: simulation.stop_workers(app))
+    except NotSettledError:
+        if not simulation.exits:
+            raise
+        raise simulation.exits.pop() from None  # The command line ends with its worker's error.
     finally:
         if life.versions().live == life.program.version:
             simulation.start_workers(1)
         else:
             simulation.remove_version(app)
+    if "--accept-pending" in words:
+        life.model.accept_pending()
 
 
 def _accepted(words):

@@ -8,6 +8,7 @@ A check narrows them to the fate that it finds, so whatever a result has once ha
 from collections import defaultdict
 from copy import deepcopy
 from dataclasses import dataclass
+from itertools import product
 
 from tests.streams.life import records
 from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, STREAM_SINKS, TABLE_SINKS, WINDOWS
@@ -64,12 +65,15 @@ class ShopModel:
         self.lost = set()
         """The records that a restore of the broker has removed. A source reads its own again."""
         self.may_call = set()
+        self.may_remind_again = set()
         self.dropped = set()
         """The records whose letters the user has dropped. They need no new letter."""
         self.forked = set()
         """The records whose results a target may have from before a restore of the broker."""
         self.forgotten = defaultdict(set)
         """By user, the records that existed when the user was forgotten."""
+        self.forgotten_receipts = set()
+        """The payments that a forgotten user had received. A later replay sends a new command."""
         self.previous = None
         """The program before the last switch, and the fates in the tables that were replaced."""
         self.reset_count = 0
@@ -111,7 +115,10 @@ class ShopModel:
 
     def switch(self, program, tables, *, may_lack):
         """Another version takes over, with these tables recomputed."""
-        self.previous = self.program, {table: deepcopy(self.fates[table]) for table in tables}
+        replaced = {table: deepcopy(self.fates[table]) for table in tables}
+        for fates, number in product(replaced.values(), self.in_flight):
+            fates.pop(number, None)  # It may have arrived after the switch.
+        self.previous = self.program, replaced
         self.deploy(program)
         self.reread_streams()
         self.recompute(tables, may_lack=may_lack)
@@ -127,6 +134,12 @@ class ShopModel:
                     is_open = old & {LETTER, ABSENT}
                     self.fates[table][number] = old | self.fates[table][number] if is_open else old
 
+    def accept_pending(self):
+        """The user has accepted that timers may give their results never or twice."""
+        self.may_remind_again |= self.numbers
+        for fates in self.fates["reminders"].values():
+            fates.add(ABSENT)
+
     def resync(self, sink, *, accepts_gap):
         for number, fates in self.fates[sink].items() if sink in STREAM_SINKS else ():
             if accepts_gap or number in self.forked or self._is_of_forgotten(number):
@@ -135,6 +148,9 @@ class ShopModel:
     def forget(self, user):
         """Rows under other keys may stay, and so may what streams have written."""
         self.forgotten[user] |= self.numbers
+        for number, fates in self.fates["forward"].items():
+            if records.payee_of(number) == user and LETTER not in fates:
+                self.forgotten_receipts.add(number)
         for result, by_number in self.fates.items():
             for number, fates in by_number.items():
                 if self._is_forgotten(result, number):
@@ -155,7 +171,7 @@ class ShopModel:
 
     def _is_forgotten(self, result, number):
         if result == "forward":
-            return number in self.forgotten[records.payee_of(number)]
+            return number in self.forgotten_receipts
         return result not in ("totals", *STREAM_SINKS) and self._is_of_forgotten(number)
 
     def reread_streams(self):
@@ -251,7 +267,8 @@ class ShopModel:
         found = {}
         for key, marks in seen.rows[result]:
             for number, revision in (divmod(one, 100) for one in marks):
-                if number in found:
+                may_repeat = result == "reminders" and number in self.may_remind_again
+                if number in found and not may_repeat:
                     raise BrokenRuleError(rule, f"{what} has a record twice", f"{result}, {number}")
                 if key != self._key(result, number):
                     raise BrokenRuleError(rule, f"{what} has a wrong key", f"{result}, {key}")

@@ -229,7 +229,9 @@ def repartition(life):
 def resync_sink(life):
     sink = one_of(life, life.program.having(SINKS))
     life.tell(f"somebody deletes rows from the target of {sink}")
-    del life.outside.targets[sink].rows[::2]
+    target = life.outside.targets[sink]
+    keys = sorted({key for key, _ in target.rows})[::2]
+    target.rows = [row for row in target.rows if row[0] not in keys]
     enter(life, f"flowlog sink resync shop.py {sink}")
 
 
