@@ -180,8 +180,12 @@ def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Invent
 def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> EarlierTable | None:
     """None if there is none, or if the readers of the outputs could not decode its keys."""
     before, changelog = earlier.definition, changelog_topic(earlier.app, node.name)
-    if node.name not in earlier.tables or changelog not in earlier.partition_counts:
+    if changelog not in earlier.partition_counts:
         return None
+    if is_removed := node.name not in earlier.tables:  # Its outputs still have its last rows.
+        if not (found := [one for one in earlier.definitions if node.name in one.stores]):
+            return None
+        before = found[-1]
     old, new = before.stores.get(node.name), now.stores[node.name]
     layout = row_layout(node.name, before if old else now)
     if _KEY_TIMES[layout] != _KEY_TIMES[row_layout(node.name, now)]:
@@ -191,6 +195,7 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
     positions = last_positions(earlier.positions, node.name) if closes else {}
     is_same = (
         old is not None
+        and not is_removed
         and (old.form, old.columns) == (new.form, new.columns)
         and old.type_id in ("", new.type_id)
     )
