@@ -96,6 +96,16 @@ def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> Stat
     )
 
 
+def missed_erasure(app: str, table: str, changelog: str) -> StateError:
+    """For a table that was removed, and comes back with its rows in an app that has erased keys."""
+    return StateError(
+        f"the app has run without {table}, whose stored rows may include erased keys",
+        code="TABLE_ADDED",
+        hint=rebuild_hint(app, f"stop the app and delete {changelog}, to start the table empty"),
+        try_command=rebuild_command([table]),
+    )
+
+
 def sink_was_removed(topic: str) -> StateError:
     """For a sink with `backfill=True` that comes back."""
     return StateError(

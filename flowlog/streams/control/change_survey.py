@@ -9,7 +9,7 @@ from dataclasses import replace
 from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import cannot_backfill
+from flowlog.streams.refusals import cannot_backfill, missed_erasure
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import is_backfilled
@@ -39,7 +39,7 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
     if live is None or not (live.positions or live.internal_topics or live.is_resetting):
         live = take_inventory(admin, topology.app, topology)
         refusals = cluster_problems(admin, topology, live)
-        refusals += _backfills_onto_rows(admin, topology, live)
+        refusals += _returned_rows(admin, topology, live)
     refusals += history_problems(admin, topology, is_live=live.app == topology.app)
     letters = AppLetters(admin, live.app, topology).of_version(live.app)
     inputs = survey_input(admin, topology, resumes=False)
@@ -68,14 +68,22 @@ def cluster_problems(admin: Admin, topology: Topology, inventory: Inventory) -> 
     ]
 
 
-def _backfills_onto_rows(
+def _returned_rows(
     admin: Admin, topology: Topology, inventory: Inventory
 ) -> Iterator[FlowlogError]:
     """For tables that were removed and come back. A task refuses them once it has restored the rows."""
+    has_erased = any(one.erasure.number for one in inventory.positions.values())
     for _, node in topology.stores() if inventory.positions else ():
-        if is_backfilled(node) and node.name not in inventory.tables:
-            changelog = topology.changelog_of(node)
-            ranges = admin.offset_ranges(admin.partitions([changelog]))
-            with closing(BoundedReader(admin, ranges, on_deleted=skip_deleted)) as reader:
-                if any(one.key() != INPUTS_KEY and one.value() is not None for one in reader):
-                    yield cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
+        changelog = topology.changelog_of(node)
+        if node.name in inventory.tables or not _has_had_rows(admin, changelog):
+            continue
+        if has_erased:
+            yield missed_erasure(topology.app, node.name, changelog)
+        elif is_backfilled(node):
+            yield cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
+
+
+def _has_had_rows(admin: Admin, changelog: str) -> bool:
+    ranges = admin.offset_ranges(admin.partitions([changelog]))
+    with closing(BoundedReader(admin, ranges, on_deleted=skip_deleted)) as reader:
+        return any(one.key() != INPUTS_KEY and one.value() is not None for one in reader)

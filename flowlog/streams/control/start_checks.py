@@ -16,6 +16,7 @@ from flowlog.streams.refusals import (
     UNDO,
     cannot_backfill,
     migrate_hint,
+    missed_erasure,
     rebuild_command,
     rebuild_hint,
     state_type_changed,
@@ -222,6 +223,7 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
     yield from map(ChangeFinding.of, _deleted(topology, inventory))
     yield from _added(topology, inventory)
     yield from _returned(topology, inventory)
+    yield from _absent_from_erasure(topology, inventory)
     yield from _not_backfilled(topology, inventory)
     yield from map(ChangeFinding.of, _backfills_without_end(topology, inventory))
     yield from map(ChangeFinding.of, late_histories(topology, inventory))
@@ -352,6 +354,17 @@ def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
                     node.name, message, code="TABLE_ADDED", cheaper=_refill_hint(node)
                 )
                 break
+
+
+def _absent_from_erasure(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """For removed tables that old commits still name. `StateCheck` finds the others."""
+    commits = inventory.positions.values()
+    number = max((one.erasure.number for one in commits), default=0)
+    later = [one for one in commits if one.erasure.number == number]
+    for _, node in topology.stores() if number else ():
+        if node.name in inventory.tables and _ran_without(node, later, inventory):
+            error = missed_erasure(topology.app, node.name, topology.changelog_of(node))
+            yield needs_recompute(node.name, str(error), error.code)
 
 
 def _refill_hint(node: StoreNode) -> str:

@@ -19,6 +19,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
     cannot_backfill,
+    missed_erasure,
     offsets_moved,
     rebuild_command,
     rebuild_hint,
@@ -153,10 +154,13 @@ class StateCheck:
         if len(begun) < len(last.walks) or (begun and any(one.migration for one in due)):
             raise unfinished_walk(last.walks[0].table)
         for node in sub_topology.stores:
-            is_new = node.backfill and node.follows_rows and node.name not in last.stores
-            if start.position and is_new and _has_rows(start.stores[node.name]):
+            is_new = start.position and node.name not in last.stores
+            if is_new and _has_rows(start.stores[node.name]):
                 changelog = self._topology.changelog_of(node)
-                raise cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
+                if last.erasure.number:
+                    raise missed_erasure(self._topology.app, node.name, changelog)
+                if node.backfill and node.follows_rows:
+                    raise cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
         return replace(start, walks=(*begun, *due))
 
     def _check_migrated(self, node: StoreNode, old: StoreDefinition | None, store: Store) -> None:
