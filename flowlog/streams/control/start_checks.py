@@ -234,7 +234,11 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
         try:
             check_partition_counts(topology, counts, counts.keys() - read if read else ())
         except TopologyError as error:
-            if error.try_command == rebuild_command():
+            # A table that was removed during a repartitioning cannot be moved afterwards.
+            was_left_behind = topology.placement.number and any(
+                _has_missed_records(topology, inventory, node) for _, node in topology.stores()
+            )
+            if was_left_behind or error.try_command == rebuild_command():
                 yield replace(ChangeFinding.of(error), hint=UNDO, recomputes=True)
             else:
                 yield ChangeFinding.of(error)
