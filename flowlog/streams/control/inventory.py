@@ -111,8 +111,11 @@ class Inventory:
 
     @property
     def abandoned_topics(self) -> list[str]:
-        """The unused topics that the commits name, so that they are surely the app's."""
-        return sorted(_named(self.app, self.positions.values()) & set(self.unused_topics))
+        """The unused topics that its commits or definitions name, so that they are surely the app's."""
+        named = _named(self.app, self.positions.values())
+        named |= {topic for topic, _ in self.positions if kind_of(self.app, topic) == "repartition"}
+        named |= {changelog_topic(self.app, x) for one in self.definitions for x in one.stores}
+        return sorted(named.intersection(self.unused_topics))
 
     @property
     def named_topics(self) -> set[str]:
