@@ -17,6 +17,14 @@ STORIES = {
     "restore": ("overall source forward", "checked", "restore_broker replay_letters"),
 }
 """The parts of an app, its broken steps, and its operations."""
+RARE_STORIES = {
+    "erased while removed": ("counted", "", "remove_table forget revert_code"),
+    "erased while its task was removed": ("totals-copy", "", "remove_table forget revert_code"),
+    "repartitioned while removed": ("turnover", "", "remove_table repartition revert_code"),
+    "rollback to plain events": ("forward", "", "rebuild forget rollback"),
+    "backfilled twice": ("", "", "backfill_table bring_table_back"),
+}
+"""Few random lives have these."""
 BUGS = {
     "a reset keeps the letters of records that it reads again": (
         "reset",
@@ -38,7 +46,7 @@ BUGS = {
 
 
 def tell(story):
-    parts, broken, operations = map(str.split, STORIES[story])
+    parts, broken, operations = map(str.split, (STORIES | RARE_STORIES)[story])
     return live(0, Program(with_needs(["spent", *parts]), broken=frozenset(broken)), operations)
 
 
@@ -56,6 +64,14 @@ def test_a_chosen_life_keeps_the_rules(story):
     biography = tell(story)
     assert not biography.kind, str(biography)
     assert biography.done == STORIES[story][2].split()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("story", RARE_STORIES)
+def test_a_rare_life_keeps_the_rules(story):
+    biography = tell(story)
+    assert not biography.kind, str(biography)
+    assert biography.done == RARE_STORIES[story][2].split()
 
 
 @pytest.mark.thorough
