@@ -13,7 +13,7 @@ PAIRS = list(zip(NAMES, reversed(NAMES), strict=True))
 """Each operation comes first once, and second once."""
 STORIES = {
     "rebuild": ("totals ledger forward reminders", "", "backfill_table rebuild"),
-    "reset": ("spent-copy turnover forward", "spent", "change_form add_derived_table"),
+    "reset": ("spent-copy turnover forward", "spent", "add_derived_table reset"),
     "restore": ("overall source forward", "checked", "restore_broker replay_letters"),
 }
 """The parts of an app, its broken steps, and its operations."""
