@@ -72,9 +72,13 @@ class LetterCarrier:
         filled = {x for one in live for x in one.backfilled if not recomputed.issuperset(x.targets)}
         for letter in (one for one in letters if not one.obstacle):
             topic, number, offset = letter.origin or ("", 0, 0)
+            steps = [x for x in self.steps_of(letter) if x.takes_replays or x.decodes_stream]
+            # No backfill passes state, so a replay that begins at a store reaches no other target.
+            is_at_store = bool(steps) and all(one.has_store for one in steps)
             if (letter.input and letter.input.only) or any(
                 (x.topic, x.partition) == (topic, number) and x.offset <= offset < x.end_offset
                 for x in filled
+                if not is_at_store or letter.step in x.targets
             ):
                 raise switch_blocked(
                     f"a backfill has read the record of dead letter {letter.id}, of {letter.step}:"

@@ -121,6 +121,33 @@ def test_a_step_whose_letters_owe_commands_cannot_be_renamed():
             till.switch(2)
 
 
+def test_the_letter_of_a_table_beside_a_backfilled_one_does_not_block_the_rebuild():
+    added, failing = [], {1}
+
+    def more(app, orders):
+        @app.table(orders)
+        def picky(count: int, cents: int) -> int:
+            assert cents not in failing
+            return count + 1
+
+        picky.to("picky")
+        for name in added:
+            orders.count(name=name, backfill=True).to(name)
+
+    with Till(more=more) as till:
+        till.sell(1)
+        added.append("later")
+        till.simulation.stop_workers()
+        till.simulation.add_version(till.version(1))
+        till.simulation.start_workers(1)
+        till.sell(4)
+        till.switch(2, tables=["spent"])
+        failing.clear()
+        assert till.replay() == ["replayed"]
+        assert till.rows("picky") == till.rows("later") == {b"c1": 2}
+        till.check(2)
+
+
 def test_a_letter_whose_record_was_backfilled_into_a_kept_table_blocks_the_rebuild():
     added = []
 
