@@ -176,6 +176,8 @@ def test_live_records_and_then_a_file_for_each_shop(tmp_path, caplog):
             (folder / f"{name}.csv").write_text(f"shop,at\n{rows}")
         with client.subscribe(app.topics["closed"], start="earliest") as feed:
             assert [next(feed).value for _ in range(750)] == [48] * 750
+            client.send(sales, Sale("a", time_of(9100)))
+            assert next(feed).value == 12
         client.caught_up()
     assert "flowlog topics alter closed -s retention.ms=-1" in caplog.text
 

@@ -325,8 +325,8 @@ class Pay:
     cents: int
 
 
-def bank(event):
-    app = fl.App("shop")
+def bank(event, version=1):
+    app = fl.App("shop", version=version)
     accounts = app.aggregate("accounts", state=Cents)
 
     @accounts.command
