@@ -8,6 +8,7 @@ import runpy
 import subprocess
 import sys
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,16 +30,11 @@ from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.upgrade_transaction import transaction
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+from tests.e2e.login_node import LOGIN, node_with_logins
 from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
-LOGIN = {
-    "security.protocol": "sasl_plaintext",
-    "sasl.mechanism": "PLAIN",
-    "sasl.username": "shop",
-    "sasl.password": "secret",
-}
 PAGE = Path(__file__).parents[2] / "docs/operating/workers.md"
 NAMED_TOPICS = ("orders", "rates", "copies")
 CALLS = "send", "subscribe", "changes", "execute", "history", "get", "caught_up", "dlq"
@@ -97,38 +93,12 @@ def tick() -> int:
     ]
 )
 def kafka(request, tmp_path):
-    """One node. Its plaintext listener is for the administrator; `.login_address` is the app's."""
-    port, login_port, controller_port = free_ports(3)
-    listeners = (
-        f"PLAINTEXT://127.0.0.1:{port},LOGIN://127.0.0.1:{login_port},"
-        f"CONTROLLER://127.0.0.1:{controller_port}"
+    make = (
+        partial(KafkaNode, kafka=fetched_distribution())
+        if request.param == "apache"
+        else BrokerProcess
     )
-    passwords = " ".join(f'user_{name}="secret"' for name in ("shop", *CALLS))
-    properties = {
-        "node.id": "1",
-        "process.roles": "broker,controller",
-        "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
-        "listeners": listeners,
-        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
-        "sasl.enabled.mechanisms": "PLAIN",
-        "listener.name.login.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain"
-        f".PlainLoginModule required {passwords};",
-        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        "super.users": "User:ANONYMOUS",
-        "group.initial.rebalance.delay.ms": "0",
-        "offsets.topic.num.partitions": "1",
-        "offsets.topic.replication.factor": "1",
-        "transaction.state.log.num.partitions": "1",
-        "transaction.state.log.replication.factor": "1",
-        "transaction.state.log.min.isr": "1",
-    }
-    if request.param == "apache":
-        node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
-    else:
-        own = {"controller.listener.names": "CONTROLLER"}
-        node = BrokerProcess(tmp_path / "flowlog", properties | own)
-    node.port, node.login_address = port, f"127.0.0.1:{login_port}"
-    with node:
+    with node_with_logins(make, tmp_path / request.param, "shop", *CALLS) as node:
         client = Cluster(ClientSettings(node.bootstrap, timeout_s=60)).admin
         topics = [admin.NewTopic(name, 1, 1) for name in ("orders", "copies", "secrets")]
         for future in client.create_topics(topics).values():

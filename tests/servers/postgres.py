@@ -115,6 +115,14 @@ class PostgresServer:
         options = "--no-psqlrc", "--quiet", "--no-align", "--tuples-only"
         return self._run("psql", *options, "--command", statements, self.url).splitlines()
 
+    def dump(self) -> None:
+        """Save the database with `pg_dump`."""
+        self._run("pg_dump", "--format=custom", "--file=dump", self.url)
+
+    def restore(self) -> None:
+        """Replace the tables with those of the last dump."""
+        self._run("pg_restore", "--clean", "--single-transaction", "--dbname", self.url, "dump")
+
     def log(self) -> str:
         """What the server has logged."""
         return (self._folder / "log").read_text()

@@ -51,14 +51,14 @@ def broker(release, data_dir, properties=QUICK, port=0, **options):
 
 
 class WorkerProcess:
-    def __init__(self, release, program, bootstrap, folder, env):
+    def __init__(self, release, program, bootstrap, folder, env, *options):
         folder.mkdir(exist_ok=True)
         self.http = f"127.0.0.1:{free_ports(1)[0]}"
         self._log = folder / f"{time.time_ns()}.log"
         arguments = [program, "-b", bootstrap, "--state-dir", folder / "state", "--http", self.http]
         with self._log.open("w") as log:
             self.process = subprocess.Popen(
-                [command(release), "worker", *arguments],
+                [command(release), "worker", *arguments, *options],
                 cwd=folder,
                 env=os.environ | env,
                 stderr=log,
