@@ -7,7 +7,6 @@ has to wait for the interpreter lock, up to 5 ms. So it misses some of the burst
 from __future__ import annotations
 
 import random
-import sys
 import threading
 import time
 from collections import Counter
@@ -15,6 +14,7 @@ from dataclasses import dataclass, field
 from types import CodeType, FrameType, FunctionType
 from typing import Final
 
+from flowlog.base.thread_frames import current_frame_of
 from flowlog.streams.runtime.committer import Committer
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.steps.async_stage import AsyncStage
@@ -113,6 +113,4 @@ class Sampler:
         last_s = time.monotonic()
         while not self._is_closed.wait(jitter.uniform(*INTERVAL_S)):
             before_s, last_s = last_s, time.monotonic()
-            self._times.add(
-                sys._current_frames().get(self._watched), self._session, last_s - before_s
-            )
+            self._times.add(current_frame_of(self._watched), self._session, last_s - before_s)
