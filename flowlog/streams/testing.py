@@ -33,9 +33,11 @@ from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runnable import check_part
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
+from flowlog.streams.runtime.memory.lockstep_commands import LockstepSwitch, repartition
 from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.history import history_topics
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import clock_stops
 from flowlog.streams.topology.patterns import pattern_of
@@ -261,7 +263,8 @@ class TopologyTestDriver:
 
     def _read_new(self, name: str, reader: str) -> list[Record[bytes | None, bytes | None]]:
         logs = self._worker.logs(name)
-        positions = self._read.setdefault(reader, [0] * len(logs))
+        positions = self._read.setdefault(reader, [])
+        positions += [0] * (len(logs) - len(positions))
         found: list[Record[bytes | None, bytes | None]] = []
         for partition, log in enumerate(logs):
             messages, positions[partition] = log.read(positions[partition])
@@ -408,28 +411,89 @@ class TopologyTestDriver:
         self._worker.commit()
         self.restart()
 
-    def deploy(self, app: DeclaredApp, *, resources: Fakes | None = None) -> None:
+    def deploy(
+        self,
+        app: DeclaredApp,
+        *,
+        resources: Fakes | None = None,
+        tables: Collection[str] = (),
+        partitions: int | None = None,
+        accept_failures: bool = False,
+        accept_missing_input: bool = False,
+        accept_pending: bool = False,
+        accept_stale_rows: bool = False,
+    ) -> None:
         """Go on with changed code, on the same topics and state. Migrations and backfills run at once.
 
+        A higher version runs `flowlog app rebuild`, and a lower one `flowlog app rollback`.
         From then on, use the topics and tables of the new app.
 
         Args:
             resources: its fakes; by default those that the test began with.
+            tables: rebuild only the tables with these names, as `--table` does.
+            partitions: once the code is deployed, run `flowlog app repartition` with this count.
+            accept_failures: switch although old records newly fail.
+            accept_missing_input: switch although input is missing or compacted.
+            accept_pending: switch although a timer or a session exists in only one version.
+            accept_stale_rows: switch although a sink would keep windows or keys of the old kind.
 
         Raises:
-            ConfigError: it has another name or version.
-            StateError: a worker would refuse this change; the earlier code goes on.
+            ConfigError: it has another name, or an argument does not apply.
+            StateError: a worker or the command would refuse this change; the earlier code goes on.
         """
         topology = app.topology().for_tests(self._resources if resources is None else resources)
-        if topology.app != self._worker.topology.app:
+        name, version = name_and_version(topology.app)
+        live_name, live_version = name_and_version(self._worker.topology.app)
+        if name != live_name:
             raise ConfigError(
-                f"{topology.app} does not have the state of {self._worker.topology.app}",
-                hint="keep the app's name and version",
+                f"{name} does not have the state of {live_name}", hint="keep the app's name"
             )
+        if tables and version <= live_version:
+            raise ConfigError("tables= is for a rebuild", hint="raise the app's version=")
+        if isinstance(tables, str) or not all(isinstance(one, str) for one in tables):
+            raise ConfigError("tables= takes a list of names", hint='tables=["spent"]')
+        if partitions is not None and partitions < 1:
+            raise ConfigError(f"partitions={partitions} is less than 1")
         self._stack.enter_context(app._registry.in_memory(self._schemas))
-        self._worker.deploy(topology)
+        if version == live_version:
+            self._worker.deploy(topology)
+            self._continue_with(app, self._worker)
+        else:
+            self._switch(
+                app,
+                self._worker.for_version(topology),
+                tables=tables,
+                accepts_failures=accept_failures,
+                accepts_missing_input=accept_missing_input,
+                accepts_pending=accept_pending,
+                accepts_stale_rows=accept_stale_rows,
+            )
+        if partitions is not None:
+            try:
+                repartition(self._worker, partitions)
+            finally:
+                self._continue_with(app, self._worker)
+
+    def _switch(self, app: DeclaredApp, worker: LockstepWorker, **options: Any) -> None:
+        if self._worker.session is None:
+            self._worker.start()
+        self._worker.detect_backlogs()
+        self._worker.run()
+        switch = LockstepSwitch(self._worker, worker, **options)
+        app.set_query_service(worker.tables)
+        try:
+            switch.run()
+        finally:
+            app.set_query_service(None)
+            if switch.has_switched:
+                self._continue_with(app, worker)
+            else:
+                self.restart()
+
+    def _continue_with(self, app: DeclaredApp, worker: LockstepWorker) -> None:
         self._detach()
-        self._app = app
+        self._worker.crash()
+        self._app, self._worker = app, worker
         self._attach()
         self.restart()
 

@@ -137,7 +137,8 @@ class Rebuild:
         Args:
             worker: runs a worker of the new version, until the block has ended.
         """
-        check_connectors(self._admin, self._topology)
+        if self.options.checks_connectors:
+            check_connectors(self._admin, self._topology)
         stays = self.options.kind == "promote"
         try:
             self._begin(plan)

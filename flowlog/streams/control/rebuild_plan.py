@@ -60,6 +60,7 @@ class RebuildOptions:
     tables: recompute only these, and what `kept_stores` adds; all if empty.
     holds: compare the versions, and do not switch.
     keep_ms: how long the replaced version is kept for a rollback.
+    checks_connectors: false in `app.test()`, which must not open the real sinks and sources.
     """
 
     kind: RebuildKind = "rebuild"
@@ -70,6 +71,7 @@ class RebuildOptions:
     accepts_missing_input: bool = False
     accepts_pending: bool = False
     accepts_stale_rows: bool = False
+    checks_connectors: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,7 +54,7 @@ class VersionSwitch:
                 self._kept.copy()
             if self._admin.clock.monotonic_s() - started_s < SHORT_ROUND_S:
                 break
-        if not self._options.holds:
+        if self._options.checks_connectors and not self._options.holds:
             check_connectors(self._admin, self._topology)
 
     def waits_for(self) -> Iterator[str]:

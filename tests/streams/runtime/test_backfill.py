@@ -633,8 +633,10 @@ def test_a_test_refuses_the_code_that_a_worker_would_refuse():
         t.send("numbers", 1, key="a")
         with pytest.raises(StateError, match="would be left behind"):
             t.deploy(renamed)
+        other = fl.App("other")
+        other.stream(other.topic("orders", value=int), name="same")(lambda cents: cents)
         with pytest.raises(ConfigError, match="does not have the state"):
-            t.deploy(shop(version=2))
+            t.deploy(other)
         t.send("numbers", 2, key="a")
         assert [one.value for one in t.read("doubles")] == [2, 4]
 

@@ -17,6 +17,7 @@ from typing import Final
 from flowlog.streams.control.change_plan import problems
 from flowlog.streams.control.history_checks import history_problems
 from flowlog.streams.control.inventory import take_inventory
+from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.control.topics import prepare_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import BY_KEY, OutRow
@@ -80,10 +81,20 @@ class _App:
 class LockstepWorker:
     """Its topics, offsets and stores outlive a crash. It is the `TaskHost` of its `tables`."""
 
-    def __init__(self, topology: Topology, *, partitions: int, now_ms: int) -> None:
-        """Create the topics; `partitions` for those that name no count."""
-        self._clock = _TwoClocks(now_ms)
-        self.cluster = MemoryCluster(self._clock)
+    def __init__(
+        self,
+        topology: Topology,
+        *,
+        partitions: int,
+        now_ms: int,
+        beside: LockstepWorker | None = None,
+    ) -> None:
+        """Create the topics; `partitions` for those that name no count.
+
+        `beside`: use the cluster of this worker of another version, and create nothing yet.
+        """
+        self._clock: _TwoClocks = beside._clock if beside else _TwoClocks(now_ms)
+        self.cluster: MemoryCluster = beside.cluster if beside else MemoryCluster(self._clock)
         self.session: Session | None = None
         self.topology = topology = replace(topology, pattern_partitions=partitions)
         self.global_rows = GlobalRows(topology.global_tables)
@@ -93,9 +104,20 @@ class LockstepWorker:
         self._replay_news: object = None
         self._transport = _Transport(self.cluster)
         self._transport.machine.fetch_limit = lambda limit: ALL
-        self.cluster.create_topic(dlq_topic(topology.app), partitions)
         self.admin = self._transport.open_admin()
-        prepare_topics(self.admin, topology, partitions=partitions)
+        if beside is None:
+            self.cluster.create_topic(dlq_topic(topology.app), partitions)
+            prepare_topics(self.admin, topology, partitions=partitions)
+
+    @property
+    def code(self) -> Topology:
+        """The topology as it was given. `topology` is what the last session has made of it."""
+        return self._app.compiled
+
+    def for_version(self, topology: Topology) -> LockstepWorker:
+        """A worker of another version of the app, on the same cluster. It has not started."""
+        partitions = self._app.partitions
+        return LockstepWorker(topology, partitions=partitions, now_ms=self.now_ms(), beside=self)
 
     # Topics
 
@@ -152,13 +174,14 @@ class LockstepWorker:
             FlowlogError: a worker would refuse it; see `start_checks`.
         """
         self.commit()
-        topology = replace(topology, pattern_partitions=self._app.partitions)
+        code = replace(topology, pattern_partitions=self._app.partitions)
+        topology = as_placed(self.admin, code)
         for problem in problems(topology, take_inventory(self.admin, topology.app, topology)):
             raise problem
         for problem in history_problems(self.admin, topology, is_live=True):
             raise problem
         self.crash()
-        self._app = replace(self._app, compiled=topology)
+        self._app = replace(self._app, compiled=code)
         prepare_topics(self.admin, topology, partitions=self._app.partitions)
 
     def run(self, *, commit: bool = True) -> None:
@@ -181,6 +204,25 @@ class LockstepWorker:
                 self._clock.advance(pause_s)
             elif not self._has_replay_news(self.session):
                 return
+
+    def run_beside_command(self) -> None:
+        """Do what can be done without a pause. Unlike `run`, it waits for no input that is held back."""
+        while (session := self.session) is not None:
+            change_count = self.cluster.change_count
+            session.links.guard.poll()
+            if session.is_outdated:
+                self.start()
+                continue
+            self._step(session, holds_commits=False)
+            calls = (task.calls for task in self.running().values())
+            has_calls = any(one.is_waiting or one.is_running for one in calls)
+            if not has_calls and change_count == self.cluster.change_count:
+                return
+
+    def begin_pause(self) -> None:
+        """See `LockstepLoop.begin_pause`."""
+        if self.session is not None:
+            _loop_of(self.session).begin_pause()
 
     def work(self, records: int) -> None:
         """Process at most so many records of each task, without committing."""
