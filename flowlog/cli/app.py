@@ -21,6 +21,7 @@ from flowlog.client.offsets import partitions_of
 from flowlog.client.positions import Anchor, parse_position
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.activity.inactive_versions import read_inactive
 from flowlog.streams.control.change_plan import advised_findings, problems
 from flowlog.streams.control.change_survey import cluster_problems
 from flowlog.streams.control.inventory import Inventory, kind_of, take_inventory
@@ -55,6 +56,7 @@ from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
 from .text import plural
 
+VERSION_COLUMNS = (Column("group"), Column("state"), Column("note"))
 WORKER_COLUMNS = (
     Column("member_id", wide=True),
     Column("host"),
@@ -127,14 +129,19 @@ def describe_command(app: str) -> None:
         "app": name,
         "workers": workers,
         "lag": sum(row["lag"] for row in inputs),
+        "inactive_versions": [
+            {"group": one.app, "state": one.state, "note": one.text}
+            for one in read_inactive(admin, name).values()
+        ],
         "inputs": inputs,
         "tables": _table_rows(inventory, topology),
         "topics": _topic_rows(inventory, topology),
         "problems": problem_rows(admin, inventory, topology),
     }
     sections = [
-        table_section(chosen, title, columns, document[title])
+        table_section(chosen, title.replace("_", " "), columns, document[title])
         for title, columns in (
+            ("inactive_versions", VERSION_COLUMNS),
             ("workers", WORKER_COLUMNS),
             ("inputs", INPUT_COLUMNS),
             ("tables", TABLE_COLUMNS),

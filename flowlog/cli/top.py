@@ -15,6 +15,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.group_offsets import deleted_notes
 from flowlog.errors import FlowlogError
+from flowlog.streams.activity.inactive_versions import inactive_among, read_inactive
 from flowlog.streams.activity.reading import find_apps, read_app
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
 from flowlog.streams.control.inventory import take_inventory
@@ -121,6 +122,8 @@ def command(app: str | None, once: bool, interval_s: float) -> int:
 
 def _only_app(cluster: Cluster) -> str:
     apps = find_apps(admin_of(cluster))
+    inactive = inactive_among(admin_of(cluster), apps)
+    apps = [app for app in apps if app not in inactive]
     if len(apps) == 1:
         return apps[0]
     if not apps:
@@ -148,7 +151,7 @@ class Readings:
         before = self._last[0] if self._last else None
         activity = read_app(admin_of(self._cluster), self._name, before)
         self._last.append(activity)
-        notes: list[str] = []
+        notes = [one.text for one in read_inactive(admin_of(self._cluster), self._name).values()]
         inputs = input_rows(self._cluster, self._name, self._topology, notes.append)
         connectors = connector_rows(self._cluster, activity)
         read = [*inputs, *connectors]

@@ -27,7 +27,8 @@ def test_each_metric_and_label_exists(run):
         used = re.findall(r"(\w+)(?:=~|!~|!=|=)\\?\"", text) + re.findall(r"\$labels\.(\w+)", text)
         for listed in re.findall(r"(?:by|on) \(([^)]*)\)", text) + re.findall(r"{{(\w+)}}", text):
             used += listed.split(", ")
-        assert set(used) <= labels[names[0]], text
+        made_by_label_replace = re.findall(r'(\w+)\\", \\"\$1', text)
+        assert set(used) <= {*labels[names[0]], *made_by_label_replace}, text
 
 
 def test_each_remedy_names_commands_that_exist():

@@ -108,10 +108,41 @@ def test_a_lag_that_stays_unknown_raises_an_alert(tmp_path):
         "eval_time": "20m",
         "exp_samples": [{"labels": '{instance="stays"}', "value": 1}],
     }
+    check_rules(tmp_path, series, firing)
+
+
+def check_rules(tmp_path, series, firing):
     test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
     (tmp_path / "rules.yml").write_text(rules_file())
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
     promtool("test", "rules", str(tmp_path / "test.yml"), text="")
+
+
+def test_a_version_that_is_not_live_raises_no_alert_and_hides_none(tmp_path):
+    """`shop.v2` has replaced `shop`. The live `till` has died, and a worker of its held version runs."""
+    stopped = "1x3 stale"
+    series = {
+        'flowlog_stream_ready{app="shop", instance="old"}': stopped,
+        'up{instance="old"}': "1x3 0x17",
+        'flowlog_stream_ready{app="shop.v2", instance="new"}': "1x20",
+        'flowlog_stream_inactive_version{app="shop.v2", group="shop", state="kept"}': "1x20",
+        'flowlog_group_deleted_unread_records{group="shop"}': "5x20",
+        'flowlog_stream_ready{app="till"}': stopped,
+        'flowlog_stream_ready{app="till.v2"}': "0x20",
+        'flowlog_stream_inactive_version{app="till.v2", group="till.v2", state="held"}': "1x20",
+        'flowlog_stream_ready{app="shop.v3", instance="aborted"}': stopped,
+    }
+    for group in "shop", "till", "till.v2":
+        series[f'flowlog_group_lag_seconds{{group="{group}"}}'] = "900x20"
+    firing = {
+        "expr": 'count by (alertname, app, group) (ALERTS{alertstate="firing"})',
+        "eval_time": "20m",
+        "exp_samples": [
+            {"labels": '{alertname="FlowlogAppStopped", app="till"}', "value": 1},
+            {"labels": '{alertname="FlowlogGroupLagging", group="till"}', "value": 1},
+        ],
+    }
+    check_rules(tmp_path, [{"series": k, "values": v} for k, v in series.items()], firing)
 
 
 def test_alerts_fire_for_a_stopped_worker_and_a_dead_broker(tmp_path):

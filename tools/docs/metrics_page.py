@@ -26,6 +26,7 @@ def worker_metrics() -> list[Metric]:
         topics={"topic": 0},
         thread_s={"steps": 0.0},
         standby_lag=0,
+        inactive_versions={"app.v2": "held"},
         connectors=(
             ConnectorStatus(
                 name="a", kind="sink", description="", guarantee="", topic="", group=""

@@ -15,6 +15,7 @@ from flowlog.cli.text import plural, short_duration, short_time
 from flowlog.cli.top import connector_rows
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import deleted_notes
+from flowlog.streams.activity.inactive_versions import InactiveVersion, read_inactive
 from flowlog.streams.activity.reading import read_app
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
@@ -48,6 +49,13 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     given = shlex.quote(app)
     if topology is None:
         refuse_unknown(cluster, inventory, has_group=bool(first.workers or inventory.positions))
+    inactive = read_inactive(admin_of(cluster), name)
+    yield from (_inactive_version(cluster, one) for one in inactive.values())
+    if name in inactive:
+        message = "this version is not live, so it needs no workers, and its lag is expected"
+        command = f"flowlog doctor {inactive[name].live}"
+        yield Finding("workers", "skipped", message, "check the live version", command)
+        return
     yield from _definition(cluster, inventory, topology, given)
     if topology is not None:
         yield from _topics(inventory, topology)
@@ -79,6 +87,17 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
                 command = one.command.replace(" APP", f" {given}")
                 yield Finding(check, "warning", one.message, one.hint, command)
     yield from (check_connector(row, given) for row in connectors)
+
+
+def _inactive_version(cluster: Cluster, version: InactiveVersion) -> Finding:
+    """Its lag matters only once retention has deleted input that it would have to catch up with."""
+    if version.state in ("held", "kept"):
+        inputs = input_rows(cluster, version.app, None, lambda _: None)
+        if topics := [row["topic"] for row in inputs if row["deleted_unread"]]:
+            message = f"{version.text}, but unread records of {listed(topics)} have been deleted"
+            hint = "a switch to this version may need --accept-missing-input"
+            return Finding("versions", "warning", message, hint)
+    return Finding("versions", "ok", version.text)
 
 
 def _definition(

@@ -24,6 +24,14 @@ def quantile(share: float, histogram: str, *, by: str, over: str = "5m", only: s
     )
 
 
+def _named(series: str) -> str:
+    """PromQL that adds the label `name`: the `app` without its version."""
+    return f'label_replace({series}, "name", "$1", "app", "(.+?)(?:[.]v[0-9]+)?")'
+
+
+_INACTIVE: Final = "flowlog_stream_inactive_version"
+_UNLESS_INACTIVE: Final = f'unless on (app) label_replace(group without (app) ({_INACTIVE}), "app", "$1", "group", "(.*)")'
+
 ALERTS: Final = (
     Alert(
         "FlowlogBrokerDown",
@@ -133,7 +141,8 @@ ALERTS: Final = (
         "FlowlogGroupLagging",
         "warning",
         "5m",
-        "max by (job, group, topic) (flowlog_group_lag_seconds) > 300",
+        "max by (job, group, topic) (flowlog_group_lag_seconds) > 300"
+        f" unless on (group) last_over_time({_INACTIVE}[5m])",
         "Records of {{ $labels.topic }} have waited over 5 minutes for {{ $labels.group }}.",
         "`flowlog groups describe` shows whether it has members. For an app, `flowlog app top` names the slow step.",
     ),
@@ -151,7 +160,8 @@ ALERTS: Final = (
         "0m",
         "max by (group, topic) (max_over_time(flowlog_group_deleted_unread_records[1h])"
         " or label_replace(max_over_time(flowlog_stream_deleted_unread_records[1h]),"
-        ' "group", "$1", "app", "(.*)")) > 0',
+        ' "group", "$1", "app", "(.*)")) > 0'
+        f" unless on (group) last_over_time({_INACTIVE}[1h])",
         "{{ $value }} records of {{ $labels.topic }} were deleted before {{ $labels.group }} read them.",
         "Raise the topic's retention, and send them again. `retention.ms` counts from the records' own timestamps.",
     ),
@@ -159,7 +169,8 @@ ALERTS: Final = (
         "FlowlogWorkerDown",
         "warning",
         "2m",
-        "up == 0 and on (job, instance) last_over_time(flowlog_stream_ready[7d])",
+        "up == 0 and on (job, instance)"
+        f" (last_over_time(flowlog_stream_ready[7d]) {_UNLESS_INACTIVE})",
         "Worker {{ $labels.instance }} does not answer.",
         "Its log ends with an error code; `flowlog errors CODE` has the remedy. Start it again.",
     ),
@@ -167,8 +178,8 @@ ALERTS: Final = (
         "FlowlogAppStopped",
         "critical",
         "2m",
-        "group by (app) (last_over_time(flowlog_stream_ready[1d]))"
-        " unless group by (app) (flowlog_stream_ready)",
+        f"group by (app) ({_named('last_over_time(flowlog_stream_ready[1d])')}"
+        f" unless on (name) {_named(f'flowlog_stream_ready {_UNLESS_INACTIVE}')}) {_UNLESS_INACTIVE}",
         "No worker of {{ $labels.app }} is running.",
         "`flowlog app describe` says what keeps it from starting. If you retired it, the alert ends after a day.",
     ),
@@ -176,7 +187,7 @@ ALERTS: Final = (
         "FlowlogWorkerNotReady",
         "warning",
         "15m",
-        "flowlog_stream_ready == 0",
+        f"flowlog_stream_ready == 0 {_UNLESS_INACTIVE}",
         "Worker {{ $labels.instance }} of {{ $labels.app }} is not ready.",
         "Its `/readyz` gives the reason. A restore is progressing if `flowlog_stream_restore_remaining_records` falls.",
     ),

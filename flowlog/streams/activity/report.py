@@ -143,6 +143,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     restored: the changelog records of finished restores.
     standby_lag: in changelog records; None if it is unknown.
     errors: the last ones, newest first.
+    inactive_versions: by application id, the state of each version of its app that is not live.
     """
 
     app: str
@@ -166,3 +167,4 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     standby_lag: int | None = 0
     errors: tuple[ErrorReport, ...] = ()
     connectors: tuple[ConnectorStatus, ...] = ()
+    inactive_versions: dict[str, str] = {}

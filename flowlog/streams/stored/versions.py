@@ -121,6 +121,11 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
         """Whether the previous version is catching up to take over again."""
         return 0 < self.next < self.live
 
+    @property
+    def is_held(self) -> bool:
+        """Whether the next version has been compared with the live one, and no switch is under way."""
+        return self.cut is not None and self.step == "building"
+
     def take(self, entry: Versions) -> Versions:
         """The state after applying an entry."""
         if entry.number != self.number + 1:

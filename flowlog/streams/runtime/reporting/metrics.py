@@ -126,6 +126,12 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
             for state in get_args(State)
         },
     )
+    yield (
+        "inactive_version",
+        "1 for the group of each version that is not live: building, held, kept or replaced.",
+        ("group", "state"),
+        dict.fromkeys(report.inactive_versions.items(), 1),
+    )
     yield "restore_remaining_records", "Changelog records to restore.", (), {(): remaining}
     yield (
         "standby_lag_records",

@@ -11,12 +11,14 @@ from dataclasses import asdict
 
 from flowlog.base.version import __version__
 from flowlog.streams.activity.connector_status import ConnectorStatus
+from flowlog.streams.activity.inactive_versions import inactive_versions
 from flowlog.streams.activity.report import Graph, StepReport, TaskReport, TaskState, WorkerReport
 from flowlog.streams.runtime.readiness import unready_reason
 from flowlog.streams.runtime.restoring.restorer import RestoreJob
 from flowlog.streams.runtime.results.counters import TaskCounts
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .graph import graph_of
@@ -51,6 +53,8 @@ class Reporter:
         topics = Counter(dict.fromkeys(session.topology.source_topics(), 0))
         for one in counts.values():
             topics.update(one.topics)
+        name, links = name_and_version(session.topology.app)[0], session.links
+        inactive = inactive_versions(name, links.guard.versions, links.clock.now_ms())
         return WorkerReport(
             app=session.topology.app,
             run_id=self._run_id,
@@ -73,6 +77,7 @@ class Reporter:
             standby_lag=0 if standbys is None else standbys.lag(),
             errors=tuple(counters.last_errors()),
             connectors=tuple(connectors),
+            inactive_versions={app: one.state for app, one in inactive.items()},
         )
 
     def _graph(self, topology: Topology) -> Graph:
