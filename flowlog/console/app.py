@@ -14,7 +14,19 @@ import flowlog
 from flowlog.errors import FlowlogError
 
 from . import assets
-from .api import apps, brokers, groups, home, letters, query, records, tables, topics, transactions
+from .api import (
+    apps,
+    brokers,
+    groups,
+    home,
+    letters,
+    operations,
+    query,
+    records,
+    tables,
+    topics,
+    transactions,
+)
 from .context import Context
 from .endpoints import Endpoints, error_document, refusal
 
@@ -73,6 +85,8 @@ def _api(api: Endpoints) -> list[Route]:
         api.read("/home", home.home),
         api.read("/apps", apps.list_apps),
         api.read("/app", apps.show_app),
+        api.read("/app/operations", operations.list_operations),
+        api.job("/app/diff", operations.diff),
         api.read("/letters", letters.list_letters),
         api.change("/letters/replay", letters.replay),
         api.change("/letters/drop", letters.drop),

@@ -30,6 +30,7 @@ class Context:
         self.catalog = CatalogCache(settings)
         self.sampler = Sampler(self.catalog, closing)
         self.activities = Activities(self.cluster, workers)
+        self.diff_lock = threading.Lock()
         self.stack = ExitStack()
         """What is closed with the console."""
         self.decoder = Decoder(

@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from flowlog.base.clock import SystemClock
@@ -21,6 +21,8 @@ from flowlog.client.mismatch import probe
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.unread import Unread, unread_records
 from flowlog.errors import FlowlogError
+from flowlog.streams.activity.inactive_versions import InactiveVersion, inactive_among
+from flowlog.streams.transports.direct.transport import admin_of
 
 from .catalog import Catalog
 
@@ -53,6 +55,7 @@ class GroupSample:
 
     rate: offsets committed per second.
     partial_topics: those with a partition that `lags` lacks, such as an offline one.
+    inactive: set if it is the group of an app's version that is not live.
     """
 
     summary: GroupSummary
@@ -60,6 +63,7 @@ class GroupSample:
     lags: Mapping[Partition, Unread]
     rate: float | None
     partial_topics: frozenset[str] = frozenset()
+    inactive: InactiveVersion | None = None
 
     @property
     def is_app(self) -> bool:
@@ -168,6 +172,10 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
             if any(Partition(topic, p.partition) not in own for p in catalog.topics.get(topic, ()))
         )
         groups[name] = GroupSample(summary, commits.get(name), own, rate, partial)
+    with _part(sample, "versions of apps"):
+        apps = [name for name, group in groups.items() if group.is_app]
+        inactive = inactive_among(admin_of(cluster), apps)
+        groups |= {name: replace(groups[name], inactive=inactive.get(name)) for name in apps}
     sample.groups = groups
     return sample
 

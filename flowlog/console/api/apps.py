@@ -41,7 +41,7 @@ def app_row(context: Context, group: GroupSample, activity: AppActivity) -> dict
     rates = activity.topic_rates
     return {
         **group_row(context, group),
-        "state": _state(activity),
+        "state": group.inactive.state if group.inactive else _state(activity),
         "worker_count": len(activity.workers),
         "rate": sum(rates.get(topic, 0.0) for topic in inputs) if rates else None,
         "busiest_step": activity.busiest_step,

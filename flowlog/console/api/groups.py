@@ -29,6 +29,7 @@ def group_row(context: Context, group: GroupSample) -> dict[str, Any]:
         "state": group.summary.state,
         "type": group.summary.type,
         "is_app": group.is_app,
+        "inactive": group.inactive,
         "topics": sorted({part.topic for part in group.commits or ()}),
         "rate": group.rate,
         **group.lag()._asdict(),

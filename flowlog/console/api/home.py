@@ -49,7 +49,8 @@ def home(context: Context) -> dict[str, Any]:
         detail = f"No answer for {late_s:.0f} s. What you see is from before."
         findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
     findings.sort(key=lambda one: one.severity != "error")
-    behind = [one for one in sample.groups.values() if one.lag().lag or one.lag().deleted_unread]
+    active = (one for one in sample.groups.values() if not one.inactive)
+    behind = [one for one in active if one.lag().lag or one.lag().deleted_unread]
     behind.sort(key=lambda one: (one.lag().lag_seconds or 0.0, one.lag().lag or 0), reverse=True)
     busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
     busy.sort(key=lambda topic: -sample.rates[topic])
@@ -129,6 +130,12 @@ def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Find
         yield Finding("warning", text, f"{unreadable[0]}: {UNREADABLE_WHY}", "groups")
     for name, group in sample.groups.items():
         records, seconds, _, deleted = group.lag()
+        if version := group.inactive:
+            if deleted and version.state in ("held", "kept"):
+                text = f"The {version.state} version {name} has missed {plural(deleted, 'record')}"
+                detail = "A switch to this version may need --accept-missing-input."
+                yield Finding("warning", text, detail, "apps", name)
+            continue
         noun, page = ("The app", "apps") if name in apps else ("The group", "groups")
         waiting = f"There {_are(records or 0, 'unread record')}."
         if deleted:

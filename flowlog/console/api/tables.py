@@ -22,7 +22,8 @@ QUERY_S: Final = 10.0
 
 def list_tables(context: Context) -> dict[str, Any]:
     """`silent` names the apps whose tables are not known, as no worker answers."""
-    activities = read_all(context, context.activities.apps(context.sampler.latest()).values())
+    apps = context.activities.apps(context.sampler.latest()).values()
+    activities = read_all(context, (one for one in apps if not one.inactive))
     return {
         "tables": [
             {"app": one.app, **structs.asdict(table)}

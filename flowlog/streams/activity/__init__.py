@@ -1,1 +1,1 @@
-"""What an app's workers report, as the command line and the console read it."""
+"""What an app and its workers are doing, as the command line and the console read it."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.offsets import OffsetRange, Partition
@@ -41,7 +41,11 @@ class ChangelogPair:
     def close(self) -> None:
         self._rows.close()
 
-    def read(self, ends: Mapping[Partition, int] | None = None) -> None:
+    def read(
+        self,
+        ends: Mapping[Partition, int] | None = None,
+        on_record: Callable[[], None] = lambda: None,
+    ) -> None:
         """Go on reading up to these offsets; by default up to the high watermarks."""
         if ends is None:
             ends = self._admin.end_offsets(self._admin.partitions([self.old, self.new]))
@@ -62,11 +66,18 @@ class ChangelogPair:
                         one.value(),
                         one.timestamp()[1],
                     )
-                    for one in BoundedReader(self._admin, ranges, on_deleted=skip_deleted)
-                    if one.key() is not None
+                    for one in self._keyed_records(ranges, on_record)
                 ),
             )
             self.offsets |= {part: one.end for part, one in ranges.items()}
+
+    def _keyed_records(
+        self, ranges: Mapping[Partition, OffsetRange], on_record: Callable[[], None]
+    ) -> Iterator[Any]:
+        for record in BoundedReader(self._admin, ranges, on_deleted=skip_deleted):
+            on_record()
+            if record.key() is not None:
+                yield record
 
     def forget_unread(self, keys: Iterator[bytes], topic: str) -> int:
         """Leave out those of these keys for which one topic has had no record; return how many."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -84,16 +84,21 @@ def build_progress(admin: Admin, app: str) -> BuildProgress:
         for one in admin.commits(application_id(app, versions.live))
         if one.topic in versions.followed
     )
-    is_held = versions.cut is not None and versions.step == "building"
     return BuildProgress(
-        versions, "held" if is_held else versions.step, left, bool(admin.members(new))
+        versions, "held" if versions.is_held else versions.step, left, bool(admin.members(new))
     )
 
 
 def diff_versions(
-    admin: Admin, app: str, topology: Topology | None = None, samples: int = SAMPLES
+    admin: Admin,
+    app: str,
+    topology: Topology | None = None,
+    samples: int = SAMPLES,
+    on_record: Callable[[], None] = lambda: None,
 ) -> VersionDiff:
     """Compare a held version with the live one. Without its code, rows are shown as they are stored.
+
+    `on_record` may raise, to end a long comparison.
 
     Raises:
         StateError: VERSION_NOT_HELD.
@@ -112,7 +117,7 @@ def diff_versions(
             changelog_topic(application_id(app, n), name) for n in (versions.live, versions.next)
         )
         with closing(ChangelogPair(admin, old, new)) as pair:
-            pair.read({**_ends(cut, old), **_ends(cut, new)})
+            pair.read({**_ends(cut, old), **_ends(cut, new)}, on_record)
             unknown = sum(pair.forget_unread(_overwritten(admin, cut, x), x) for x in (old, new))
             tables.append(_compare(name, pair, nodes.get(name), unknown, samples))
     return VersionDiff(

@@ -7,8 +7,8 @@ import { classes, html, useEffect, useState } from "../lib/ui.js";
 const TONES = {
   good: ["stable", "running", "ok", "up", "in sync", "replayed", "CompleteCommit"],
   bad: ["dead", "down", "offline", "unreachable", "refused", "stopped", "hanging"],
-  info: ["Ongoing", "waiting", "loading", "backfilling", "restoring", "moving"],
-  plain: ["empty", "Empty", "dropped", "skipped", "CompleteAbort", "no HTTP port", "standby", "finished"],
+  info: ["Ongoing", "waiting", "loading", "backfilling", "restoring", "moving", "building", "held"],
+  plain: ["empty", "Empty", "dropped", "skipped", "CompleteAbort", "no HTTP port", "standby", "finished", "kept", "replaced"],
 };
 
 export function Icon({ name }) {
@@ -136,7 +136,7 @@ export function Waited({ of }) {
     return html`<span class="muted" title="This broker does not tell when a record was appended.">unknown</span>`;
   }
   const text = `${of.is_lower_bound ? "≥ " : ""}${format.duration(of.lag_seconds)}`;
-  return html`<span class=${classes(of.lag_seconds >= 60 && "warn")}>${text}</span>`;
+  return html`<span class=${classes(of.lag_seconds >= 60 && !of.inactive && "warn")}>${text}</span>`;
 }
 
 export function CopyButton({ text, label = "Copy" }) {

@@ -9,8 +9,9 @@ import { Value } from "../components/values.js";
 import { useApi } from "../lib/api.js";
 import * as format from "../lib/format.js";
 import { html } from "../lib/ui.js";
-import { LagCharts, Missed } from "./group.js";
+import { LagCharts, LagNotice } from "./group.js";
 import { Letters } from "./letters.js";
+import { Operations } from "./operations.js";
 
 const LETTERS_MS = 30_000; // Each request reads all letters.
 const TOTALS = "Totals count since the living workers started";
@@ -214,7 +215,8 @@ function App({ app, query }) {
     ["Tasks", silent === workers.length ? format.UNKNOWN : tasks.length],
     ["Tables", silent === workers.length ? format.UNKNOWN : app.activity.graph.tables.length],
   ]} />
-    <${Missed} by=${app} />
+    <${LagNotice} by=${app} />
+    <${Operations} key=${app.name} app=${app.name} />
     ${
       silent > 0 &&
       silent < workers.length &&

@@ -63,7 +63,15 @@ export function LagCharts({ group: { history } }) {
   </div>`;
 }
 
-export function Missed({ by }) {
+/** Explains the lag of a version that is not live, or warns of records that were deleted unread. */
+export function LagNotice({ by }) {
+  if (by.inactive) {
+    return html`<${Notice} tone=${by.deleted_unread ? "warn" : "info"}>
+      <strong>${format.sentence(by.inactive.text)}.</strong>
+      <p>Its lag is expected. The live version is <${Link} to=${["apps", by.inactive.live]} />.</p>
+      ${by.deleted_unread > 0 && html`<p>Retention has deleted ${format.plural(by.deleted_unread, "record")} that this version has not read.</p>`}
+    <//>`;
+  }
   if (!by.deleted_unread) return null;
   return html`<${Notice} tone="bad">
     <strong>${format.plural(by.deleted_unread, "record")} were deleted before they were read.</strong>
@@ -113,7 +121,7 @@ function Group({ group }) {
     ["Protocol", group.type || format.UNKNOWN],
     ["Assignor", group.assignor || format.UNKNOWN],
   ]} />
-    <${Missed} by=${group} />
+    <${LagNotice} by=${group} />
     <${LagCharts} group=${group} />
     <${Card} title="Partitions">
       <${Table} columns=${PARTITION_COLUMNS} rows=${group.partitions}

@@ -10,7 +10,7 @@ import { html } from "../lib/ui.js";
 
 export function GroupLink({ group }) {
   return html`<span class="row"><${Link} to=${["groups", group.name]} />
-    ${group.is_app && html`<${Badge} tone="info">app<//>`}</span>`;
+    ${group.is_app && html`<${Badge} tone="info">${group.inactive ? `${group.inactive.state} version` : "app"}<//>`}</span>`;
 }
 
 const COLUMNS = [

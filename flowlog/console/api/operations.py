@@ -1,0 +1,50 @@
+"""The progress of an app's rebuild and other operations, and the diff of a held version."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.activity.inactive_versions import inactive_versions
+from flowlog.streams.activity.operations import read_operations
+from flowlog.streams.control.version_diff import VersionDiff, build_progress, diff_versions
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.transports.direct.transport import admin_of
+
+from ..context import Context
+from ..endpoints import Name
+
+
+def list_operations(context: Context, app: Name) -> dict[str, Any]:
+    """The answer is the same for each version of an app."""
+    admin, name = admin_of(context.catalog), _name_of(context, app)
+    build = build_progress(admin, name)
+    return {
+        "operations": read_operations(admin, name, build),
+        "versions": list(inactive_versions(name, build.versions, admin.clock.now_ms()).values()),
+        "held_at_ms": build.versions.cut and build.versions.cut.at_ms,
+    }
+
+
+def diff(context: Context, is_cancelled: Callable[[], bool], app: Name) -> VersionDiff:
+    """It reads both versions' changelogs with the console's login, into a temporary file."""
+
+    def check() -> None:
+        if is_cancelled():
+            raise FlowlogError("the comparison was cancelled", code="NOT_READY")
+
+    name = _name_of(context, app)
+    if not context.diff_lock.acquire(blocking=False):
+        message = "this console is already comparing two versions"
+        raise FlowlogError(message, code="NOT_READY", hint="try again when it has finished")
+    try:
+        return diff_versions(admin_of(context.cluster), name, on_record=check)
+    finally:
+        context.diff_lock.release()
+
+
+def _name_of(context: Context, app: str) -> str:
+    """Raises APP_NOT_FOUND, as the routes of tables do, unless the login can see the app."""
+    context.activities.group_of(context.sampler.latest(), app)
+    return name_and_version(app)[0]
