@@ -233,7 +233,7 @@ def reset_command(
         "output topics keep their old records, including rows that the app no longer computes:"
         " delete a topic that must match its table"
     )
-    for note in connector_notes(name, topology, inventory.partition_counts):
+    for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note.replace(" APP", f" {app}") if topology else note)
     for one in advised_findings(topology, inventory) if topology else ():
         if one.recomputes and not one.command.startswith("flowlog app reset"):

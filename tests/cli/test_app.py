@@ -333,7 +333,8 @@ def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
     unused = {row["topic"] for row in document["topics"] if not row["is_used"]}
     assert unused == {f"{ran.name}-sizes-changelog", f"{ran.name}-by-size-repartition"}
     [problem] = document["problems"]
-    assert problem["code"] == "NOT_COPARTITIONED"
+    assert problem["code"] == "PARTITIONS_CHANGED"
+    assert "flowlog app repartition" in problem["try"]
 
 
 @pytest.mark.thorough

@@ -23,6 +23,7 @@ from .forget_remains import list_remains
 from .inventory import Inventory, take_inventory
 from .letters import drop_erased_letters
 from .logs import VersionLog
+from .placement_log import as_placed
 
 POLL_S: Final = 0.2
 
@@ -34,7 +35,7 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
         StateError: CANNOT_FORGET, or the code is not the live version's.
     """
     request = _checked(admin, topology, plan.request)
-    inventory = take_inventory(admin, topology.app, topology)
+    inventory = take_inventory(admin, topology.app, as_placed(admin, topology))
     for difference in _differences(topology, inventory, request):
         raise StateError(
             f"the workers of {topology.app} {difference}",

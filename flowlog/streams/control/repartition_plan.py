@@ -133,7 +133,10 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
     topology, inventory, app = facts.topology, facts.inventory, facts.inventory.app
     role_of(*name_and_version(app), facts.versions)
     if facts.versions.next or facts.versions.replaced:
-        raise _refusal(f"a rebuild of {app} is not finished", "finish it, or abort it")
+        raise _refusal(
+            f"a rebuild of {app} is not finished",
+            "finish it, or abort it" if facts.versions.next else "run its last command again",
+        )
     for problem in problems(topology, inventory):
         if problem.code not in ("PARTITIONS_CHANGED", "NOT_COPARTITIONED", "RESET_UNFINISHED"):
             raise problem

@@ -57,6 +57,7 @@ class ResetFacts:
     live: the inventory of the live version, if the code has another version.
     placement: the one that the app has now.
     definitions: its definition log, which the inventory has only with the code.
+    has_compacted_streams: compaction may have removed records that a table has counted.
     """
 
     inventory: Inventory
@@ -71,6 +72,7 @@ class ResetFacts:
     live: Inventory | None
     placement: Placement = field(default_factory=Placement)
     definitions: Sequence[Definition] = ()
+    has_compacted_streams: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +87,8 @@ class ResetPlan:
     rewritten: the sources whose records the app writes again.
     skipped: those of them that are read from their end.
     placement: the app's new one; None if it stays.
-    cleared: the sinks of tables, which get a delete for each row.
+    cleared: the sinks of tables, which get a delete for each row. There are none unless all input is
+        read again, because a target may then have the only copy of a row.
     """
 
     app: str
@@ -134,6 +137,7 @@ def survey_reset(
     members, state = admin.members(app), state_folders(state_dir, app)
     other = None if live == app else take_inventory(admin, live)
     has_sinks = any(topic.endswith("-sink") for topic in inventory.partition_counts)
+    streams = {part.topic for part in ranges if has_sinks} - inventory.tables
     return ResetFacts(
         inventory,
         topology,
@@ -147,6 +151,7 @@ def survey_reset(
         other,
         placement,
         inventory.definitions or (read_definitions(admin, app) if has_sinks else ()),
+        any("compact" in admin.topic_settings(one).get("cleanup.policy", "") for one in streams),
     )
 
 
@@ -180,6 +185,8 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
     offsets = {part: at for part, at in facts.begins.items() if part.topic not in whole}
     offsets |= {part: one.end for part, one in facts.ranges.items() if part.topic in skipped}
     own = tuple(sorted(_own_topics(inventory, facts.attempts)))
+    starts = [*offsets.values(), *(one.start for one in facts.ranges.values())]
+    reads_all = bool(sources) and not any(starts) and not facts.has_compacted_streams
     return ResetPlan(
         app,
         own,
@@ -191,7 +198,7 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
         tuple(skipped),
         topology,
         _next_placement(facts),
-        tuple(sinks_to_clear(inventory, facts.definitions, topology)),
+        tuple(sinks_to_clear(inventory, facts.definitions, topology)) if reads_all else (),
     )
 
 
@@ -229,8 +236,9 @@ def _refuse_scattered_events(inventory: Inventory, topic: str, old_count: int) -
         )
 
 
-def connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) -> Iterator[str]:
+def connector_notes(plan: ResetPlan, topics: Iterable[str]) -> Iterator[str]:
     """What a reset means for sources and sinks. Without the code, their topics give them away."""
+    app, topology = plan.app, plan.topology
     if topology is None:
         prefix = f"{name_and_version(app)[0]}-"
         if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
@@ -240,8 +248,10 @@ def connector_notes(app: str, topology: Topology | None, topics: Iterable[str]) 
     for one in topology.connectors:
         if one.kind == "source":
             yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
-        elif one.table is not None and output_topics(one.table):
+        elif any(one.name == cleared.name for cleared in plan.cleared):
             yield f"sink {one.name} follows its table: its rows are deleted, and written again as they are recomputed"
+        elif one.table is not None and output_topics(one.table):
+            yield f"warning: sink {one.name} keeps the rows that are not computed again; to delete them, run flowlog sink resync APP {one.name}"
         elif one.repeats_after_reset:
             yield f"warning: sink {one.name} gets all results again, and keeps its old rows too until flowlog sink resync APP {one.name}"
         elif one.owns_topic:

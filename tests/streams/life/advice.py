@@ -7,7 +7,7 @@ from itertools import pairwise
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.offset_checks import missing_input
-from flowlog.streams.control.reset import connector_notes
+from flowlog.streams.control.reset import connector_notes, plan_reset, survey_reset
 from flowlog.testing.workers import NotSettledError
 from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import FOLDS, STREAM_SINKS
@@ -138,7 +138,8 @@ def reset(life, words):
     life.program = replace(life.program, version=life.model.program.version)
     app, has_code = life.load(), words[0].endswith((".py", "APP"))
     topology = app.topology() if has_code else None
-    notes = "\n".join(connector_notes("shop", topology, life.cluster.topics))
+    plan = plan_reset(survey_reset(life.simulation.admin, app.topology().app, topology))
+    notes = "\n".join(connector_notes(plan, life.cluster.topics))
     is_warned = any(missing_input(life.simulation.admin, ["orders"], topology))
     life.finish(commands.reset(app, has_code=has_code))
     doubled = re.findall(r"until flowlog sink resync APP (\S+)", notes)
@@ -153,6 +154,9 @@ def reset(life, words):
     for sink in doubled:
         enter(life, f"flowlog sink resync shop.py {sink}")
     life.doubled = []
+    for sink in app.topology().connectors if not plan.cleared else ():  # As the notes advise.
+        if sink.kind == "sink" and sink.is_table:
+            enter(life, f"flowlog sink resync shop.py {sink.name}")
     life.model.recompute([*FOLDS, *doubled], may_lack=is_warned)
 
 
