@@ -42,6 +42,7 @@ class SinkRepairFacts:
     app: the application id of the live version.
     can_empty: the sink can delete the target's rows, and no other sink has written any.
     erased_ends: the topic's end offsets after each erasure in the sink's table.
+    has_erasures: the app has forgotten a key.
     """
 
     sink: DeclaredSink
@@ -52,6 +53,7 @@ class SinkRepairFacts:
     can_empty: bool
     has_workers: bool
     erased_ends: Sequence[Mapping[int, int]] = ()
+    has_erasures: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,7 @@ def open_for_repair(
     """Open the target, and ask it and the cluster where the sink stands."""
     topic = sink.topic.name
     topic_id, numbers = ids_of(admin, [topic])[topic], [p.number for p in admin.partitions([topic])]
+    erasures = ErasureLog(admin, sink.app).read()
     with sink.sink.open(replace(run_of(sink, topic_id, numbers), is_resync=True)) as writer:
         facts = SinkRepairFacts(
             sink,
@@ -98,9 +101,10 @@ def open_for_repair(
             has_workers=bool(admin.members(sink.group)),
             erased_ends=[
                 ends
-                for request, ends in ErasureLog(admin, sink.app).read().cuts_in(topic, topic_id)
+                for request, ends in erasures.cuts_in(topic, topic_id)
                 if sink.table and is_affected(sink.table, request.tables)
             ],
+            has_erasures=bool(erasures.requests),
         )
         yield writer, facts
 
@@ -133,6 +137,8 @@ def plan_repair(
         starts = {one.number: max(one.first_offset, one.held.start) for one in parts}
         if (gaps := list(_missing_results(facts))) and not accepts_gap:
             raise _not_kept(sink, gaps[0])
+        if facts.has_erasures and table is None:
+            gaps.append("results of forgotten keys are written again: delete them in the target")
     move = SinkMoved(
         sink.topic.name,
         facts.topic_id,

@@ -5,8 +5,12 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
+from flowlog.client.positions import parse_position
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.change_survey import survey_change
+from flowlog.streams.control.forget import survey_forget
+from flowlog.streams.control.forget_plan import plan_forget
+from flowlog.streams.control.sink_resync import open_for_repair, plan_repair, sink_named
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation import commands
@@ -69,6 +73,41 @@ def test_after_a_reset_the_sink_of_a_table_lacks_the_rows_that_are_gone(has_code
         }
     assert list(latest(sink.rows).values()) == [1, 1, 1]
     assert len(places) == len(dict(places)) >= 7
+
+
+@pytest.mark.parametrize("reason", ["expired", "skipped"])
+def test_a_reset_that_does_not_read_all_input_deletes_no_row_of_a_target(reason):
+    sink = ListSink()
+    app = sinking(sink, 20)
+    with closing(WorkerSimulation(app, 0, faults=CALM, runs_connectors=True)) as simulation:
+        start(simulation)
+        simulation.settle(3)
+        simulation.stop_workers()
+        before, admin = latest(sink.rows), simulation.admin
+        if reason == "expired":
+            simulation.cluster.trims = True
+            admin.delete_records(admin.end_offsets(admin.partitions(["in"])))
+        begin = parse_position("start" if reason == "expired" else "end", now_ms=0)
+        simulation.finish(simulation.command(commands.reset(app, begin=begin)))
+        deploy(simulation, app)
+    assert latest(sink.rows) == before != {}
+
+
+def test_forget_takes_no_routed_topic_for_unused_and_a_streams_resync_names_the_erasure():
+    app = fl.App("shop", partitions=2)
+    numbers = app.topic("in", key=str, value=int)
+    numbers.count(name="counts")
+    numbers.to(ListSink(), name="copy")
+    with app.test() as t:
+        t.send("in", 1, key="a")
+        t.deploy(app, partitions=4)
+        admin, topology = t._worker.admin, app.topology()
+        plan = survey_forget(admin, topology, plan_forget(topology, "a", lambda node: b"a", ()))
+        assert "removed step" not in str(plan.steps)
+        t.forget("a")
+        with open_for_repair(admin, sink_named(topology, "copy")) as (_, facts):
+            [gap] = plan_repair(facts, is_emptied=True).gaps
+        assert "forgotten keys" in gap
 
 
 def plan_of(t, app):
