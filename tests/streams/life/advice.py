@@ -150,13 +150,11 @@ def reset(life, words):
     life.model.may_call |= life.model.numbers
     life.model.previous = None
     life.model.reset_count += 1
-    life.doubled = doubled
-    for sink in doubled:
+    of_tables = [x.name for x in app.topology().connectors if x.kind == "sink" and x.is_table]
+    life.doubled = doubled + ([] if plan.cleared else of_tables)  # Their old rows must go.
+    for sink in life.doubled:
         enter(life, f"flowlog sink resync shop.py {sink}")
     life.doubled = []
-    for sink in app.topology().connectors if not plan.cleared else ():  # As the notes advise.
-        if sink.kind == "sink" and sink.is_table:
-            enter(life, f"flowlog sink resync shop.py {sink.name}")
     life.model.recompute([*FOLDS, *doubled], may_lack=is_warned)
 
 
