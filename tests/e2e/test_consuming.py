@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.clients.kafka_python import forget_refused_sockets
 from tests.e2e.clients.model import Client, Incoming, Outgoing
 from tests.e2e.conftest import CLIENTS, AnyBroker
 
@@ -121,6 +120,5 @@ def test_a_dead_address_in_the_bootstrap_list_does_no_harm(
         client = client_factory(library, f"{dead},{flowlog_broker.bootstrap}")
         client.produce(topic, _numbered(3))
         found = client.read(topic, 0, offset=0, count=3)
-    forget_refused_sockets()
 
     assert [r.value for r in found] == [b"0", b"1", b"2"]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import gc
+import socket
 from collections.abc import Callable
 from contextlib import closing
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer
+from kafka.net.inet import KafkaNetSocket
 
 from tests.e2e.conftest import AnyBroker
 
@@ -68,3 +71,11 @@ def test_topics_are_described_page_by_page(
         (t["name"], p["partition_index"]) for t in found["topics"] for p in t["partitions"]
     ]
     assert described[:2] == [(topics[0], 0), (topics[0], 1)]
+
+
+def test_a_socket_that_the_library_drops_fails_no_other_test(recwarn):
+    cycle = [KafkaNetSocket().socket(socket.AF_INET, socket.SOCK_STREAM, 0)]
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
+    assert not recwarn.list

@@ -71,6 +71,8 @@ def test_kafka_python(secured, keys, mechanism: str) -> None:
     import kafka
     from kafka.net.sasl.oauth import AbstractTokenProvider
 
+    import tests.e2e.clients  # noqa: F401 - It closes the sockets that kafka-python drops.
+
     class Tokens(AbstractTokenProvider):
         def token(self) -> str:
             return keys.token()

@@ -10,3 +10,7 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)
     import kafka
     import kafka.admin  # noqa: F401
+
+    from tests.e2e.clients.dropped_sockets import close_dropped_sockets
+
+close_dropped_sockets()
