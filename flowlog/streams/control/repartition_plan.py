@@ -99,7 +99,11 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
             f" must be a multiple of {step}, and at least that of each of the app's own topics",
             f"choose {-(-most // step) * step}; its input topics may have any number of partitions",
         )
-    return RepartitionPlan(facts, topology, move, tasks, topics)
+    plan = RepartitionPlan(facts, topology, move, tasks, topics)
+    # A finished repartitioning leaves backfills to an aggregate's new tasks, and may be run again.
+    if not (facts.attempts or plan.is_empty):
+        _refuse_unfinished_work(facts)
+    return plan
 
 
 def _topics(topology: Topology, sub_topology: SubTopology) -> Iterator[str]:
@@ -156,6 +160,11 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
             f"this is not the code that {app} last ran with: they differ in {min(stored ^ coded)}",
             "repartition with the deployed code, and change the code afterwards",
         )
+
+
+def _refuse_unfinished_work(facts: RepartitionFacts) -> None:
+    app, read = facts.inventory.app, facts.topology.source_topics()
+    positions = (one for (topic, _), one in facts.inventory.positions.items() if topic in read)
     if any(one.backfills or one.walks for one in positions):
         raise _refusal(
             f"a migration or a backfill of {app} is not complete",

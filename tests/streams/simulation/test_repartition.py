@@ -383,3 +383,12 @@ def test_sources_joined_tables_and_sinks_stay_right_under_traffic(seed):
 def test_random_apps_give_the_same_results(seed):
     outcome = runs.run(seed, runs.repartition)
     assert not outcome.differences, str(outcome)
+
+
+def test_running_it_again_is_no_error_while_an_aggregate_has_yet_to_read_its_old_partitions():
+    with started(ledger()) as story:
+        story.repartition(4)
+        story.repartition(4)
+        with pytest.raises(FlowlogError, match="is not complete"):
+            story.repartition(8)
+        story.check(4)
