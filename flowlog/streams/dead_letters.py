@@ -40,6 +40,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     era: of a source record in a repartition topic; see `ErasedKeys`.
     counted: the stores that have the record already, through a rebuild.
     has_results: another version has written the record's results, so only stores lack it.
+    filled: the targets of backfills from before a reset, which a replay leaves out.
     """
 
     app: str
@@ -58,6 +59,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     era: int = 0
     counted: tuple[str, ...] = ()
     has_results: bool = False
+    filled: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,8 +206,8 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     letter: the `Letter.identity`.
     record: of a request to replay: a copy of the letter, which retention may delete meanwhile.
     request: of an outcome: the offset of its request.
-    carried: the letter's input in the next version. Such an entry changes no state: it is a refusal
-        of no request, which earlier releases ignore.
+    carried: the letter's input after a switch or a reset. Such an entry changes no state: it is a
+        refusal of no request, which earlier releases ignore.
     """
 
     state: State

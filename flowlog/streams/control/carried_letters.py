@@ -1,11 +1,13 @@
-"""Decides what a dead letter of one version of an app still owes in the next version. Pure.
+"""Decides what a dead letter still owes in the next version of its app, or after a reset. Pure.
 
 See docs/decisions/0112-letters-across-versions.md.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,6 +24,10 @@ from flowlog.streams.topology.replay import steps_done
 from flowlog.streams.topology.topology import Topology
 
 from .rebuild_input import InputFacts
+
+_FILLED_BEFORE_RESET: Final = (
+    "an early release wrote it, and a backfill read its record before a reset"
+)
 
 
 class LetterCarrier:
@@ -69,16 +75,18 @@ class LetterCarrier:
             if x.node not in self._off
         }
         recomputed |= {old for old, new in self._topics.items() if new in read}
-        filled = {x for one in live for x in one.backfilled if not recomputed.issuperset(x.targets)}
+        ranges = {x for one in live for x in one.backfilled}
         for letter in (one for one in letters if not one.obstacle):
-            topic, number, offset = letter.origin or ("", 0, 0)
+            given, origin = letter.input, letter.origin
+            backfills = [one.targets for one in ranges if one.includes(origin)]
+            backfills += [given.filled] if given else []
             steps = [x for x in self.steps_of(letter) if x.takes_replays or x.decodes_stream]
             # No backfill passes state, so a replay that begins at a store reaches no other target.
             is_at_store = bool(steps) and all(one.has_store for one in steps)
-            if (letter.input and letter.input.only) or any(
-                (x.topic, x.partition) == (topic, number) and x.offset <= offset < x.end_offset
-                for x in filled
-                if not is_at_store or letter.step in x.targets
+            if (given and given.only) or any(
+                not recomputed.issuperset(targets)
+                for targets in backfills
+                if not is_at_store or letter.step in targets
             ):
                 raise switch_blocked(
                     f"a backfill has read the record of dead letter {letter.id}, of {letter.step}:"
@@ -112,7 +120,9 @@ class LetterCarrier:
             _counted(letter) & self._kept
         )
         topic = self._topics.get(old.topic, old.topic)
-        new = replace(old, app=self._topology.app, topic=topic, counted=tuple(sorted(counted)))
+        new = replace(
+            old, app=self._topology.app, topic=topic, counted=tuple(sorted(counted)), filled=()
+        )
         if old.obstacle:
             return new
         if counted and letter.origin is None:
@@ -163,6 +173,31 @@ class LetterCarrier:
 
     def _stores_from(self, letter: Letter) -> set[str]:
         return {node.name for node in steps_from(*self.steps_of(letter)) if node.has_store}
+
+
+def inputs_after_reset(
+    app: str, letters: Collection[Letter], positions: Collection[TaskPosition]
+) -> dict[str, StepInput]:
+    """By identity, new inputs for the open letters whose records a backfill has read too.
+
+    A reset deletes the commits that say so. A replay must still leave out the sinks that have had the
+    record, and the targets that get it from the backfill's own letter.
+    """
+    owed = defaultdict[object, set[str]](set)
+    for letter in letters:
+        owed[letter.origin].update(letter.input.only if letter.input else ())
+    ranges = {x for one in positions for x in one.backfilled}
+    sinks = {topic for one in positions for topic in one.sinks}
+    inputs = {}
+    for letter in letters:
+        given, origin = letter.input, letter.origin
+        if origin is None or (given and given.only):
+            continue
+        reached = {name for one in ranges if one.includes(origin) for name in one.targets}
+        if filled := owed[origin] | (reached & sinks):
+            given = given or StepInput(app, *origin[:2], obstacle=_FILLED_BEFORE_RESET)
+            inputs[letter.identity] = replace(given, filled=tuple(sorted({*filled, *given.filled})))
+    return inputs
 
 
 def _counted(letter: Letter) -> set[str]:

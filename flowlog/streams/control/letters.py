@@ -15,6 +15,7 @@ from flowlog.client.offsets import (
 )
 from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput, letters_of
 from flowlog.streams.errors import StateError
+from flowlog.streams.operators.command_records import VERSION
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure
@@ -56,13 +57,13 @@ class AppLetters:
         ranges = self._admin.offset_ranges(parts) if waits else stable_ranges(self._admin, parts)
         return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
 
-    def of_version(self, app: str) -> list[Letter]:
+    def of_version(self, app: str, *, waits: bool = True) -> list[Letter]:
         """All letters that a version has written or taken over, with their inputs in that version."""
-        found = [self._log.replays.as_seen_by(app, one) for one in self.read(waits=True)]
+        found = [self._log.replays.as_seen_by(app, one) for one in self.read(waits=waits)]
         return [one for one in found if (one.app or self.app) == app]
 
     def carry(self, inputs: Mapping[str, StepInput]) -> None:
-        """Give letters, by their identities, their inputs in the next version."""
+        """Give letters, by their identities, their inputs in the next version or after a reset."""
         if inputs:
             self._log.append(*(Entry("refused", name, carried=x) for name, x in inputs.items()))
 
@@ -156,11 +157,16 @@ def refuse_unsent_commands(app: str, letters: Iterable[Letter], command: str) ->
 def read_again(letters: Iterable[Letter], starts: Mapping[Partition, int]) -> list[Letter]:
     """The letters whose records come again when the app begins anew at these offsets.
 
-    A letter that does not name an input record counts as one of them.
+    A letter that does not name an input record counts as one of them. So does the letter of a new
+    event: it names the event's command, which may have expired, but all events are read again.
     """
     return [
         one
         for one in letters
         if not (one.input and one.input.outlives_reset)
-        and ((origin := one.origin) is None or origin[2] >= starts.get(Partition(*origin[:2]), 0))
+        and (
+            (origin := one.origin) is None
+            or origin[2] >= starts.get(Partition(*origin[:2]), 0)
+            or (origin[0].endswith("-commands") and VERSION in dict(one.headers))
+        )
     ]

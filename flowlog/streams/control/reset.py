@@ -34,6 +34,7 @@ from flowlog.streams.topology.routing import with_placement
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
+from .carried_letters import inputs_after_reset
 from .connector_log import note_repeated_results
 from .inventory import Inventory, kind_of, state_folders, take_inventory
 from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
@@ -344,15 +345,14 @@ def apply_reset(admin: Admin, plan: ResetPlan) -> int:
                 log = PlacementLog(admin, plan.app)
                 log.prepare()
                 log.append(PlacementEntry(plan.placement))
-        for producer in plan.producers if plan.cleared else ():  # It may hold up the changelogs.
+        for producer in plan.producers:  # Its transaction may hide changelog records and letters.
             lock.keep()
             admin.end_transaction_of(producer)
+        _carry_letters(admin, plan.app, store, lock)
         for sink in plan.cleared:
             clear_sink(admin, plan.app, sink, lock.keep)
         left = set(plan.topics).intersection(admin.partition_counts())
-        delete_resources(
-            admin, plan.app, topics=left, producers=plan.producers, before_step=lock.keep
-        )
+        delete_resources(admin, plan.app, topics=left, producers=(), before_step=lock.keep)
         if plan.offsets:
             lock.keep()
             metadata = dict.fromkeys(plan.offsets, NOTHING_READ)
@@ -372,6 +372,14 @@ def unlock(admin: Admin, app: str, lock: ResetLock) -> None:
     """Let workers start again."""
     lock.keep()
     _delete_topics(admin, [reset_topic(app)], lambda: None)
+
+
+def _carry_letters(admin: Admin, app: str, store: AppLetters, lock: ResetLock) -> None:
+    """Call it before the commits are deleted."""
+    letters = [one for one in store.of_version(app, waits=False) if not one.is_settled]
+    inputs = inputs_after_reset(app, letters, admin.positions(app).values())
+    lock.keep()
+    store.carry(inputs)
 
 
 def _drop_letters(admin: Admin, plan: ResetPlan, store: AppLetters, lock: ResetLock) -> int:

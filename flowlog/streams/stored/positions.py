@@ -45,6 +45,12 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
     partition: int = -1
     time_ms: int = -1
 
+    def includes(self, origin: tuple[str, int, int] | None) -> bool:
+        """Whether a range of `TaskPosition.backfilled` has this topic, partition and offset."""
+        if origin is None or origin[:2] != (self.topic, self.partition):
+            return False
+        return self.offset <= origin[2] < self.end_offset
+
 
 class RowCursor(msgspec.Struct, frozen=True, array_like=True):
     """How far a walk over a store has come. A whole key may be too long for a commit.

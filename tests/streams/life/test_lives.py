@@ -22,6 +22,7 @@ RARE_STORIES = {
     "erased while its task was removed": ("totals-copy", "", "remove_table forget revert_code"),
     "repartitioned while removed": ("turnover", "", "remove_table repartition revert_code"),
     "rollback to plain events": ("forward", "", "rebuild forget rollback"),
+    "an event's letter outlives its command": ("turnover", "turnover", "expire_input reset"),
     "backfilled twice": ("", "", "backfill_table bring_table_back"),
 }
 """Few random lives have these."""

@@ -54,7 +54,13 @@ class StepInputs:
         kept = replace(kept, era=getattr(message, "era", 0))
         if type(message) is LetterMessage and (first := message.letter.input):
             topic = first.topic  # Its record may be from a topic of another version.
-            kept = replace(kept, topic=topic, counted=first.counted, has_results=first.has_results)
+            kept = replace(
+                kept,
+                topic=topic,
+                counted=first.counted,
+                has_results=first.has_results,
+                filled=first.filled,
+            )
         if step is not None and _follows_aggregate(step) and is_event(message):
             if skips_old_events(step):
                 kept = replace(kept, outlives_reset=True)

@@ -137,12 +137,7 @@ class Backfills:
 
     def filled_with(self, letter: Letter) -> set[str]:
         """The targets for which a backfill has read the record of a dead letter."""
-        topic, number, offset = letter.origin or ("", 0, 0)
-        found = (
-            x
-            for x in self.ranges
-            if (x.topic, x.partition) == (topic, number) and x.offset <= offset < x.end_offset
-        )
+        found = (one for one in self.ranges if one.includes(letter.origin))
         return {name for one in found for name in one.targets}
 
     def held_times(self) -> dict[Node, int]:

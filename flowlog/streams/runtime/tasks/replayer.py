@@ -121,7 +121,7 @@ class Replayer:
                 f"{given.app} wrote it, and this version has read the record itself"
             )
         pipeline, steps = self._pipeline, self._pipeline.tally.steps
-        filled = self._backfills.filled_with(letter)
+        filled = self._backfills.filled_with(letter).union(given.filled)
         done = steps_left_out(self._topology, step, only=given.only, filled=filled)
         if step in done:
             raise _ObstacleError(f"{step.name} no longer leads to {', '.join(given.only)}")
