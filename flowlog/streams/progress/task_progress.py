@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 from .idleness import Idleness
 from .inputs import Inputs
 from .mark_writer import MarkWriter, Outbox
-from .marks import time_in
+from .marks import read_mark, time_in
 from .plan import Plan, Saved, TaskName
 from .polls import Polls, Recency
 from .timing import TIMING
@@ -102,6 +102,8 @@ class TaskProgress:
         self._next_offsets = next_offsets
         self._recency = Recency()
         self._next_settle_s = self._finished_s = -inf
+        self._marked_ms = -1
+        """The latest time in a mark that `streams_needed_by` has seen."""
         self._expect_next_offsets()
 
     def waits_for(self) -> Wait | None:
@@ -325,6 +327,21 @@ class TaskProgress:
         if topic not in plan.reads or topic in plan.tables or all(m.key() is None for m in new):
             return ()
         return plan.lookups if plan.reads[topic].is_in_loop else plan.tables
+
+    def streams_needed_by(self, topic: str, messages: Sequence[Any]) -> Collection[str]:
+        """The inputs whose unread records would be late after these messages of a repartition topic.
+
+        Repeated marks and the topics of loops need none, or a rebuild might never finish.
+        """
+        plan, new = self._plan, self.inputs[topic].only_new(messages)
+        if topic not in plan.reads or topic in plan.tables or plan.reads[topic].is_in_loop:
+            return ()
+        times = [read_mark(one.value())[1] for one in new if one.key() is None]
+        before_ms, self._marked_ms = self._marked_ms, max([self._marked_ms, *times])
+        moves_time = len(times) < len(new) or self._marked_ms > before_ms
+        # The records of these streams may need newer rows of the task's tables.
+        direct = {one for one in self.inputs if one not in plan.reads}
+        return direct if moves_time and direct.difference(plan.tables) else ()
 
     def _keeps_up(self, polls: Polls, now_s: float) -> bool:
         topics = self.inputs.unfinished()

@@ -53,7 +53,7 @@ class Intake:
         is_sample_due = now_s >= self._next_sample_s
         if is_sample_due:
             self._check_leaders(now_s)
-        has_new_limits = self._admit_rows_for(polled)
+        has_new_limits = self._admit_more_for(polled)
         fetched = polled.batches
         polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
         for part, messages in fetched.items():
@@ -153,22 +153,25 @@ class Intake:
     def _task_of(self, part: TopicPart) -> Task | None:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
 
-    def _admit_rows_for(self, polled: Polled) -> bool:
-        """At a rebuild's switch, have joins read their tables for the records that still arrive.
+    def _admit_more_for(self, polled: Polled) -> bool:
+        """At a rebuild's switch, have tasks read their other inputs for the records that still arrive.
 
         The task that sent such a record may have stopped later than the task that joins it. Returns
         whether a limit may have moved.
         """
         if not (self._guard.role.is_live and self._guard.role.drain_request):
             return False
-        tables = {
-            (table, task.partition)
+        parts = {
+            (topic, task.partition)
             for part, messages in polled.batches.items()
             if (task := self._task_of(part))
-            for table in task.progress.tables_needed_by(part[0], messages)
+            for topic in (
+                *task.progress.tables_needed_by(part[0], messages),
+                *task.progress.streams_needed_by(part[0], messages),
+            )
         }
-        self._guard.stop_at_current_ends(tables)
-        return bool(tables)
+        self._guard.stop_at_current_ends(parts)
+        return bool(parts)
 
     def _check_leaders(self, now_s: float) -> None:
         """Tell the tasks which of their partitions the client cannot fetch."""

@@ -6,6 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.ports import BY_KEY
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 
@@ -100,3 +101,62 @@ def test_a_join_gets_its_rows_although_one_worker_stops_later(late_worker):
         simulation.finish(command)
         simulation.settle()
         assert sorted(one.value() for one in simulation.cluster.read("out")) == sorted(prices)
+
+
+JOINS = {
+    "tables": {"how": "outer"},
+    "foreign key": {"fk": lambda number: f"k{number}", "how": "left"},
+    "streams": {"within": 50},
+    "outer streams": {"within": 50, "how": "outer"},
+}
+
+
+def joined_sides(version, kind, moved):
+    """The sides in `moved` reach the join through a repartition topic."""
+    app, sides = fl.App("pairs", version=version, partitions=2), []
+    for name in "left", "right":
+        side = app.topic(name, key=str, value=int)
+        side = side.repartition(name=f"moved-{name}") if name in moved else side
+        sides.append(side if "streams" in kind else side.to_table(name=f"{name}-rows"))
+
+    @app.join(*sides, to=app.topic("out", key=str, value=str), **JOINS[kind])
+    def paired(left: int | None, right: int | None) -> str:
+        return f"{left} {right}"
+
+    return app
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("late_worker", [0, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "moved", ["left", *(pytest.param(x, marks=pytest.mark.slow) for x in ("", "left right"))]
+)
+@pytest.mark.parametrize("kind", JOINS)
+def test_each_pair_is_joined_although_its_sides_stop_at_uneven_offsets(kind, moved, late_worker):
+    old, new = (joined_sides(version, kind, moved) for version in (1, 2))
+    with closing(WorkerSimulation(old, 0, faults=Faults(slows_workers=False))) as simulation:
+        pairs, versions = [], VersionLog(simulation.admin, "pairs")
+
+        def send_pair():
+            number = len(pairs)
+            pairs.append(b"%d %d" % (number, number))
+            for side, topic in enumerate(("left", "right")):
+                row = b"k%d" % number, b"%d" % number, 1_000 + 100 * number, None, None
+                simulation.write(topic, row, side if topic in moved else BY_KEY)
+            simulation.run_for(0.1)
+
+        simulation.start_workers(2)
+        simulation.settle()
+        command = simulation.command(commands.rebuild(simulation, new))
+        while versions.refresh().step != "stopping":
+            assert len(pairs) < 1_000, "the new version does not catch up"
+            send_pair()
+        simulation._slots[late_worker].due_s += 2
+        for _ in range(25):
+            send_pair()
+        simulation.finish(command)
+        simulation.settle()
+        results = [(one.key(), one.value()) for one in simulation.cluster.read("out")]
+        if "streams" not in kind:
+            results = dict(results).items()
+        assert sorted(value for _, value in results) == sorted(pairs)
