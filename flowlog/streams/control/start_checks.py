@@ -39,7 +39,7 @@ from flowlog.streams.topology.topology import (
     Topology,
     internal_partition_counts,
 )
-from flowlog.streams.topology.wiring import KEY_FUNCTION
+from flowlog.streams.topology.wiring import KEY_FIELD, KEY_FUNCTION
 
 from .findings import ChangeFinding, needs_recompute
 from .history_checks import late_histories
@@ -473,7 +473,9 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
         start = f"{name} has changed, but its state was computed with"
         if change.kind == "wiring":
             yield needs_recompute(name, f"{start} {detail}", code="STEP_CHANGED", cheaper=UNDO)
-        elif change.kind == "row function" and (detail == KEY_FUNCTION or name not in migrated):
+        elif change.kind == "row function" and (
+            detail in (KEY_FUNCTION, KEY_FIELD) or name not in migrated
+        ):
             cheaper = _refill_hint(stored[name])
             yield needs_recompute(
                 name, f"{start} another {detail}", code="STEP_CHANGED", cheaper=cheaper

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from operator import attrgetter, itemgetter
 from types import CodeType, FunctionType
 from typing import Final
 from zlib import crc32
@@ -23,6 +24,7 @@ from .nodes import (
 from .topology import SubTopology
 
 KEY_FUNCTION: Final = "key function"
+KEY_FIELD: Final = "key field"
 
 
 def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
@@ -71,15 +73,22 @@ def row_functions(node: StoreNode) -> dict[str, str]:
     """For a regrouped table or an `fk` join, checksums of the user's functions, by their role.
 
     A difference stops the app. So they leave out flowlog's own code, and name the exact Python.
+    The fields of an `attrgetter` or `itemgetter` are compared under any Python.
     """
     keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]
     own = [getattr(node, name, None) for name in ("function", "undo")]
     python = f"{sys.hexversion:x}.{sys.flags.optimize}"
-    return {
+    checksums = {
         role: f"{python}:{crc32(repr(list(_user_code(functions))).encode()):x}"
         for role, functions in ((KEY_FUNCTION, keys), ("function", own))
         if keys
     }
+    # A getter has no code. The field of `fk="field"` is part of the wiring.
+    is_wired = any(getattr(parent, "key_field", None) for parent in node.parents)
+    getters = [one for one in keys if isinstance(one, attrgetter | itemgetter)]
+    if getters and not is_wired:
+        checksums[KEY_FIELD] = f"any:{[one.__reduce__()[1] for one in getters]}"
+    return checksums
 
 
 def _user_code(functions: Iterable[object], depth: int = 3) -> Iterator[str]:

@@ -3,6 +3,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import replace
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import msgspec
@@ -402,6 +403,22 @@ def test_a_changed_function_that_regroups_a_table_is_reported(
     stores["counts"] = msgspec.structs.replace(stores["counts"], row_functions={})
     assert not problems(regrouping(key_of), replace(inventory))
     assert any(doubts(regrouping(key_of), replace(inventory))) == is_doubted
+
+
+@pytest.mark.parametrize("getter", [attrgetter, itemgetter])
+def test_a_changed_field_that_regroups_a_table_is_refused(getter: Any) -> None:
+    def regrouping(field: str) -> Topology:
+        app = fl.App("app")
+        app.table("rows", value=dict).group_by(getter(field), name="by", key=str).count(name="n")
+        return app.topology()
+
+    inventory = after_running(regrouping("city"))
+    assert not problems(regrouping("city"), inventory)
+    [error] = problems(regrouping("country"), inventory)
+    assert "another key field" in str(error)
+
+    del inventory.definitions[0].stores["n"].row_functions["key field"]  # As it was stored before.
+    assert not problems(regrouping("city"), replace(inventory))
 
 
 def shop(change: str = "") -> fl.App:
