@@ -25,6 +25,7 @@ from .logs import VersionLog, read_definitions
 from .offset_checks import moved_offsets, stranded_records
 from .previous_version import version_inventory
 from .rebuild_input import survey_input
+from .returned_sinks import returned_sinks
 
 
 def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
@@ -40,6 +41,8 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
         live = take_inventory(admin, topology.app, topology)
         refusals = cluster_problems(admin, topology, live)
         refusals += _returned_rows(admin, topology, live)
+    else:
+        refusals += returned_sinks(admin, topology, live)
     refusals += history_problems(admin, topology, is_live=live.app == topology.app)
     letters = AppLetters(admin, live.app, topology).of_version(live.app)
     inputs = survey_input(admin, topology, resumes=False)
@@ -63,6 +66,7 @@ def cluster_problems(admin: Admin, topology: Topology, inventory: Inventory) -> 
     return [
         *moved_offsets(admin, topology, inventory),
         *stranded_records(admin, topology, inventory),
+        *returned_sinks(admin, topology, inventory),
         *input_problems(admin, topology, inventory),
         *undeclared_histories(admin, topology, inventory),
     ]

@@ -18,12 +18,13 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.stored.positions import last_definition
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.names import application_id, failure_topic, reset_topic
 
 from .inventory import Inventory, state_folders, take_inventory
-from .logs import VersionLog
+from .logs import VersionLog, read_definitions
 from .new_failures import release_letters
 from .reset import delete_resources
 from .resync import ResyncLog, request_resyncs, unfinished_partitions
@@ -46,7 +47,13 @@ def request_corrections(admin: Admin, app: str, versions: Versions) -> None:
 def open_resyncs(admin: Admin, app: str) -> list[Resync]:
     """The corrections and other resyncs that a version has yet to finish."""
     requests = ResyncLog(admin, app).read().entries
-    tables = {name for one in admin.positions(app).values() for name in one.stores}
+    if not requests:
+        return []
+    positions = admin.positions(app).values()
+    tables = {name for one in positions for name in one.stores}
+    definition, _ = last_definition(positions, {x.id: x for x in read_definitions(admin, app)}.get)
+    # Workers whose tables have no outputs do not read the requests.
+    tables -= {name for name, store in definition.stores.items() if store.outputs == ()}
     return [x for x in requests if x.table in tables and unfinished_partitions(admin, app, x)]
 
 

@@ -54,6 +54,7 @@ from .rebuild_plan import (
     plan_rebuild,
 )
 from .resync import refuse_stale_rows, wait_for_resyncs
+from .returned_sinks import returned_sinks
 from .switch import VersionSwitch
 
 POLL_INTERVAL_S: Final = 0.3
@@ -123,6 +124,8 @@ class Rebuild:
         plan = plan_rebuild(topology, facts, self.options)
         if not self.options.accepts_stale_rows:
             refuse_stale_rows(admin, topology, inventory)
+            for problem in returned_sinks(admin, topology, inventory):
+                raise problem
         return plan
 
     @contextmanager

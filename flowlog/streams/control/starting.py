@@ -22,6 +22,7 @@ from .offset_checks import (
     report_expired_deletes,
     stranded_records,
 )
+from .returned_sinks import returned_sinks
 from .upgrade import upgrade
 
 log: Final = logging.getLogger("flowlog.streams.start")
@@ -49,6 +50,7 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
         problems(topology, inventory),
         foreign_offsets(admin, topology, inventory),
         stranded_records(admin, topology, inventory),
+        returned_sinks(admin, topology, inventory),
     ):
         raise problem
     _warn(admin, topology, inventory)

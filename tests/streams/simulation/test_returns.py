@@ -1,4 +1,4 @@
-"""Tables that are removed for a while, on simulated workers."""
+"""Tables and sinks that are removed for a while, on simulated workers."""
 
 from contextlib import closing
 
@@ -7,6 +7,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import FlowlogError
 from flowlog.testing.workers import WorkerSimulation
+from tests.streams.life.outside import Database
 from tests.streams.simulation import commands
 from tests.streams.simulation.test_changes import deploy, deriving, filtered, regrouped
 from tests.streams.simulation.test_resync import CALM
@@ -60,3 +61,52 @@ def test_a_rollback_advises_a_rebuild_if_a_kept_table_was_removed(simulation):
     with pytest.raises(FlowlogError, match="counts cannot be copied back") as caught:
         run(simulation, commands.rollback(simulation, with_other(1)))
     assert "version=3, and run flowlog app rebuild" in caught.value.hint
+
+
+def copying(target=None, version=1, topic=None):
+    app = fl.App("shop", partitions=1, version=version)
+    rows = app.table("rows", key=str, value=int)
+    if topic:
+        rows.to(topic)
+    if target:
+        rows.to(target, name="copy")
+    return app
+
+
+@pytest.mark.parametrize("way", ["restart", "rebuild", "rollback"])
+def test_a_sink_that_comes_back_is_refused_until_its_target_is_written_anew(way):
+    target = Database(lambda: None)
+    back = copying(target, 2 if way == "rebuild" else 1)
+    with closing(WorkerSimulation(copying(target), 0, faults=CALM, runs_connectors=True)) as site:
+
+        def write(**rows):
+            for key, value in rows.items():
+                site.write("rows", (key.encode(), value, 1_000, None, None))
+            site.settle(3)
+
+        def bring_back():
+            if way == "restart":
+                deploy(site, back)
+            else:
+                run(site, commands.rebuild(site, back, kind=way))
+
+        site.exits = []
+        site.start_workers(1)
+        write(gone=b"1", changed=b"1")
+        if way == "rollback":
+            run(site, commands.rebuild(site, copying(version=2)))
+        else:
+            deploy(site, copying(topic="out" if way == "restart" else None))
+        write(gone=None, changed=b"2")
+        site.run_for(6)
+        if way == "restart":  # This resync does not count: a worker without the sink takes it.
+            run(site, commands.resync_sink(back, "copy"))
+            site.settle(12)
+        with pytest.raises(FlowlogError, match="has run without sink copy") as caught:
+            bring_back()
+        assert caught.value.try_command == "flowlog sink resync APP copy"
+        site.exits.clear()
+        run(site, commands.resync_sink(back, "copy"))
+        bring_back()
+        site.settle(12)
+    assert dict(target.rows) == {"changed": 2}
