@@ -168,9 +168,14 @@ class BoundedReader(ReadBounds):
 
     def __iter__(self) -> Iterator[Any]:
         with closing(self):
+            for messages in self.batches():
+                yield from messages
+
+    def batches(self) -> Iterator[Sequence[Any]]:
+        """The messages in lists, each of one partition. A poll without any gives an empty list."""
+        with closing(self):
             while self.left:
-                for messages in self.poll().batches.values():
-                    yield from messages
+                yield from self.poll().batches.values() or [[]]
 
     def poll(self, timeout_s: float = POLL_S, *, limit: int = POLL_RECORDS) -> Polled:
         """The next messages of the ranges, each partition's in order, and the ends that it has met.

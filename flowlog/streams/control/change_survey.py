@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
 from dataclasses import replace
 
-from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import cannot_backfill, missed_erasure
-from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import is_backfilled
 from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .change_plan import ChangePlan, plan_change
+from .changelog_reading import row_messages
 from .history_checks import history_problems
 from .input_checks import input_problems, undeclared_histories
 from .inventory import Inventory, take_inventory
@@ -89,5 +87,4 @@ def _returned_rows(
 
 def _has_had_rows(admin: Admin, changelog: str) -> bool:
     ranges = admin.offset_ranges(admin.partitions([changelog]))
-    with closing(BoundedReader(admin, ranges, on_deleted=skip_deleted)) as reader:
-        return any(one.key() != INPUTS_KEY and one.value() is not None for one in reader)
+    return any(one.value() is not None for one in row_messages(admin, ranges))

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin
+
+from .changelog_reading import changelog_messages
 
 _DIFFER: Final = "old IS NOT new OR (old IS NOT NULL AND old_ms IS NOT new_ms)"
 
@@ -59,25 +60,16 @@ class ChangelogPair:
                 f"INSERT INTO rows (key, part, {side}, {side}_ms) VALUES (?, ?, ?, ?)"
                 f" ON CONFLICT (key, part) DO UPDATE"
                 f" SET {side} = excluded.{side}, {side}_ms = excluded.{side}_ms",
-                (
-                    (
-                        one.key(),
-                        one.partition() * self._by_partition,
-                        one.value(),
-                        one.timestamp()[1],
-                    )
-                    for one in self._keyed_records(ranges, on_record)
-                ),
+                self._read_rows(ranges, on_record),
             )
             self.offsets |= {part: one.end for part, one in ranges.items()}
 
-    def _keyed_records(
+    def _read_rows(
         self, ranges: Mapping[Partition, OffsetRange], on_record: Callable[[], None]
-    ) -> Iterator[Any]:
-        for record in BoundedReader(self._admin, ranges, on_deleted=skip_deleted):
+    ) -> Iterator[tuple[bytes, int, bytes | None, int]]:
+        for one in changelog_messages(self._admin, ranges):
             on_record()
-            if record.key() is not None:
-                yield record
+            yield one.key(), one.partition() * self._by_partition, one.value(), one.timestamp()[1]
 
     def forget_unread(self, keys: Iterator[bytes], topic: str) -> int:
         """Leave out those of these keys for which one topic has had no record; return how many."""

@@ -7,11 +7,10 @@ its last value. The old partition gets a delete for each, which also cleans the 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing
+from itertools import islice
 from typing import Any
 
-from flowlog.client.bounded import BoundedReader
-from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.offsets import Partition
 from flowlog.streams.operators.decider import moved_snapshot
 from flowlog.streams.partitioner import KeyPartitioner, partitions_by
 from flowlog.streams.ports import Admin, AdminTransaction, OutRow
@@ -19,24 +18,19 @@ from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_in
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
 
-
-def read_batches(admin: Admin, part: Partition, offsets: OffsetRange) -> Iterator[Sequence[Any]]:
-    """The messages of a partition, one poll at a time. A batch may be empty."""
-    with closing(BoundedReader(admin, {part: offsets})) as reader:
-        while reader.left:
-            yield reader.poll().batches.get((part.topic, part.number), ())
+from .changelog_reading import row_batches
 
 
 def fitting_partitioners(
     node: StoreNode,
-    messages: Sequence[Any],
+    messages: Collection[Any],
     candidates: Sequence[KeyPartitioner],
     partition_count: int,
 ) -> list[KeyPartitioner]:
     """The candidates that would have put all these rows of a changelog into their partition."""
     rows = {message.key() for message in messages if message.value() is not None}
-    keys = _keys_of(node, rows - {INPUTS_KEY, None})
-    own = {message.partition() for message in messages[:1]}
+    keys = _keys_of(node, rows)
+    own = {message.partition() for message in islice(messages, 1)}
     return [one for one in candidates if own.issuperset(partitions_by(one, keys, partition_count))]
 
 
@@ -58,10 +52,7 @@ def split_partition(
     sub_topology = next(sub for sub, one in topology.stores() if one is node)
     place, count = topology.partitioner_of(sub_topology), children.stop
     transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, [(SPLIT_HEADER, b"")], None))
-    for messages in read_batches(admin, part, offsets):
-        latest = {message.key(): message for message in messages}
-        latest.pop(INPUTS_KEY, None)
-        latest.pop(None, None)
+    for latest, read_count in row_batches(admin, part, offsets):
         moves: dict[int, list[OutRow]] = {number: [] for number in children[1:]}
         homes = partitions_by(place, _keys_of(node, latest), count)
         for (row, message), rows in zip(latest.items(), map(moves.get, homes), strict=True):
@@ -73,7 +64,7 @@ def split_partition(
                 rows = list(_moved_snapshots(transaction, rows, part.number, ids))
             transaction.write(Partition(part.topic, number), *rows)
             transaction.write(part, *[(row[0], None, row[2], None, None) for row in rows])
-        on_batch(len(messages))
+        on_batch(read_count)
 
 
 def _keys_of(node: StoreNode, rows: Collection[bytes]) -> Collection[bytes]:

@@ -7,13 +7,13 @@ from contextlib import closing
 from itertools import chain, islice
 from typing import Final
 
-from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin, OutRow
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 
 from .changelog_pair import ChangelogPair
+from .changelog_reading import changelog_messages
 
 TRANSACTION_ROWS: Final = 200_000
 
@@ -53,7 +53,7 @@ class KeptState:
     def _later_rows(
         self, ranges: dict[Partition, OffsetRange]
     ) -> Iterator[tuple[Partition, OutRow]]:
-        for one in BoundedReader(self._admin, ranges, on_deleted=skip_deleted):
+        for one in changelog_messages(self._admin, ranges):
             part = Partition(self._targets[one.topic()], one.partition())
             yield part, (one.key(), one.value(), one.timestamp()[1], None, None)
 

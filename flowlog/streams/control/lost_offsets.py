@@ -26,6 +26,7 @@ from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.row_paths import has_walks
 from flowlog.streams.topology.topology import SubTopology, Topology
 
+from .changelog_reading import changelog_messages
 from .inventory import Inventory, filled_topics
 from .logs import record_definition
 
@@ -51,12 +52,12 @@ def read_changelog_ends(
     topics = {topology.changelog_of(node) for _, node in topology.stores()}
     ranges = admin.offset_ranges(admin.partitions(topics))
     found: dict[Partition, ChangelogEnd] = {}
-    for record in read_records(admin, ranges):
-        end = found.setdefault(Partition(record.topic, record.partition), ChangelogEnd())
-        if record.key == INPUTS_KEY:
-            end.inputs = decode_inputs(record.value or b"")
+    for record in changelog_messages(admin, ranges):
+        end = found.setdefault(Partition(record.topic(), record.partition()), ChangelogEnd())
+        if record.key() == INPUTS_KEY:
+            end.inputs = decode_inputs(record.value() or b"")
         else:
-            end.time_ms = max(end.time_ms, record.timestamp_ms)
+            end.time_ms = max(end.time_ms, record.timestamp()[1])
     return found
 
 

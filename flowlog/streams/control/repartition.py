@@ -20,7 +20,8 @@ from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.routing import routable_inputs
 from flowlog.streams.topology.topology import SubTopology, Topology
 
-from .changelog_split import fitting_partitioners, read_batches, split_partition
+from .changelog_reading import row_batches
+from .changelog_split import fitting_partitioners, split_partition
 from .creating import create
 from .inventory import take_inventory
 from .logs import VersionLog
@@ -66,8 +67,8 @@ def _partitioners(
     for node in sub_topology.stores:
         parts = [part for part in ranges if part.topic == topology.changelog_of(node)]
         for part in (one for one in parts if len(parts) > 1 and one not in splits):
-            for messages in read_batches(admin, part, ranges[part]):
-                fitting = fitting_partitioners(node, messages, fitting, len(parts))
+            for latest, _ in row_batches(admin, part, ranges[part]):
+                fitting = fitting_partitioners(node, latest.values(), fitting, len(parts))
     return fitting
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
+from flowlog.client.bounded import BoundedReader
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin, AdminTransaction
 from flowlog.streams.progress.marks import carried_writer, signature, take_signature
@@ -19,7 +20,6 @@ from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.stored.start_position import start_position
 from flowlog.streams.topology.topology import Source, SubTopology, Topology
 
-from .changelog_split import read_batches
 from .creating import wait_for_ids
 
 
@@ -79,7 +79,7 @@ class TaskSplit:
         done = unpack_done(old.done.get(part.topic, ""), old.offset)
         is_sorted = part.topic in old.done or self._topology.is_merged_by_time(part.topic)
         unread = OffsetRange(max(old.offset, held.start), held.end)
-        for messages in read_batches(self._admin, part, unread):
+        for messages in BoundedReader(self._admin, {part: unread}).batches():
             for message in (one for one in messages if one.key() is not None):
                 value = message.value()
                 if is_sorted:

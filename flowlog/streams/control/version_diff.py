@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 from flowlog.base.logs import shortened
 from flowlog.base.text_values import format_time
-from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.client.bounded import stable_ranges
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
@@ -22,6 +22,7 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
 
 from .changelog_pair import ChangelogPair
+from .changelog_reading import changelog_messages, row_messages
 from .logs import VersionLog
 
 SAMPLES: Final = 3
@@ -135,11 +136,10 @@ def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes]:
     Each commit writes `INPUTS_KEY`. While one is left before the cut, compaction has not passed it.
     """
     for part, end in _ends(cut, topic).items():
-        before = read_records(admin, {part: OffsetRange(0, end)})
-        if end and all(one.key != INPUTS_KEY for one in before):
+        before = changelog_messages(admin, {part: OffsetRange(0, end)})
+        if end and all(one.key() != INPUTS_KEY for one in before):
             later = {part: OffsetRange(end, stable_ranges(admin, [part])[part].end)}
-            keys = (one.key for one in read_records(admin, later))
-            yield from (key for key in keys if key is not None and key != INPUTS_KEY)
+            yield from (one.key() for one in row_messages(admin, later))
 
 
 def _compare(

@@ -1,0 +1,37 @@
+"""Reads changelogs for commands and checks. A task restores its stores with `stored.changelog`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.changelog import INPUTS_KEY
+
+
+def changelog_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) -> Iterator[Any]:
+    """All that is left in these ranges: rows, deletes, and each commit's input offsets."""
+    messages = BoundedReader(admin, ranges, on_deleted=skip_deleted)
+    return (one for one in messages if one.key() is not None)
+
+
+def row_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) -> Iterator[Any]:
+    """Only the rows and deletes."""
+    return (one for one in changelog_messages(admin, ranges) if one.key() != INPUTS_KEY)
+
+
+def row_batches(
+    admin: Admin, part: Partition, offsets: OffsetRange
+) -> Iterator[tuple[dict[bytes, Any], int]]:
+    """For each poll, the last row or delete of each key, and how many messages were read.
+
+    Raises:
+        ClientError: RECORDS_DELETED, if a part of the range is deleted meanwhile.
+    """
+    for messages in BoundedReader(admin, {part: offsets}).batches():
+        latest = {message.key(): message for message in messages}
+        latest.pop(INPUTS_KEY, None)
+        latest.pop(None, None)
+        yield latest, len(messages)
