@@ -23,7 +23,7 @@ from flowlog.streams.topology.nodes import StoreNode
 from .stream import StreamLike, Topic, add_sink
 
 if TYPE_CHECKING:
-    from .app import DeclaredApp
+    from .app_core import AppCore
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -48,7 +48,7 @@ _WORKER_PATHS: Final = (
 class SourceDecorator:
     """`@app.source(name)`; see `App.source` for the options."""
 
-    app: DeclaredApp
+    app: AppCore
     name: str
     ts: str | Callable[[Any], int | datetime] | None
     partitions: int | None
@@ -105,7 +105,7 @@ class SourceDecorator:
         return topic
 
 
-def _check_path(app: DeclaredApp, path: str) -> None:
+def _check_path(app: AppCore, path: str) -> None:
     if not _PATH.fullmatch(path) or path.split("/")[1] in _WORKER_PATHS:
         raise ConfigError(
             f"a source cannot have the path {path!r}",
@@ -117,7 +117,7 @@ def _check_path(app: DeclaredApp, path: str) -> None:
 
 
 def add_connector_sink(
-    app: DeclaredApp,
+    app: AppCore,
     stream: StreamLike[Any, Any],
     sink: Sink,
     *,

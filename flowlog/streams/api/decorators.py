@@ -73,7 +73,7 @@ from .stream import Stream, StreamFunction, StreamLike, Topic, add_sink
 from .table import Table, TableFunction, WindowedTableFunction
 
 if TYPE_CHECKING:
-    from .app import DeclaredApp
+    from .app_core import AppCore
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Frame)
@@ -89,7 +89,7 @@ class StreamDecorator(Generic[K, V]):
 
     def __init__(
         self,
-        app: DeclaredApp,
+        app: AppCore,
         sources: Sequence[str | StreamLike[K, V]],
         to: str | Topic[Any, Any] | None,
         name: str | None,
@@ -329,7 +329,7 @@ class TableOptions:
 class TableDecorator(Generic[K, V]):
     """`@app.table(source)` without a window."""
 
-    def __init__(self, app: DeclaredApp, source: StreamLike[Any, V], options: TableOptions) -> None:
+    def __init__(self, app: AppCore, source: StreamLike[Any, V], options: TableOptions) -> None:
         self._app = app
         self._source = source
         self._options = options
@@ -358,7 +358,7 @@ class TableDecorator(Generic[K, V]):
 class TopicTable(Table[K, V]):
     """`app.table(topic)`: the topic as a table. As a decorator it folds the topic's records."""
 
-    def __init__(self, app: DeclaredApp, topic: Topic[K, V], options: TableOptions) -> None:
+    def __init__(self, app: AppCore, topic: Topic[K, V], options: TableOptions) -> None:
         self._app = app
         self._topic = topic
         self._options = options
@@ -383,7 +383,7 @@ class TopicTable(Table[K, V]):
 class WindowedTableDecorator(Generic[K, V]):
     """`@app.table(source, window=...)`."""
 
-    def __init__(self, app: DeclaredApp, source: StreamLike[Any, V], options: TableOptions) -> None:
+    def __init__(self, app: AppCore, source: StreamLike[Any, V], options: TableOptions) -> None:
         self._app = app
         self._source = source
         self._options = options
@@ -402,7 +402,7 @@ class WindowedTableDecorator(Generic[K, V]):
 
 
 def add_fold(
-    app: DeclaredApp,
+    app: AppCore,
     source: StreamLike[Any, Any],
     function: Callable[..., Any],
     options: TableOptions,
@@ -438,7 +438,7 @@ def _is_regrouped_table(node: Node) -> TypeGuard[TableKeyNode]:
     return is_unused and node.parents[0].window_of_rows is None
 
 
-def add_latest(app: DeclaredApp, source: StreamLike[Any, Any], name: str) -> FoldNode:
+def add_latest(app: AppCore, source: StreamLike[Any, Any], name: str) -> FoldNode:
     """Add a table of each key's latest value."""
     parent = source._as_node()
     serde = known_value_serde(parent)
@@ -453,7 +453,7 @@ def _latest(_state: Any, value: Any) -> Any:
 
 
 def add_window_rows(
-    app: DeclaredApp, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
+    app: AppCore, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
 ) -> FoldNode:
     """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
     serde = windows.result_serde if row is None else _row_serde(windows, row)
@@ -493,14 +493,14 @@ def known_value_serde(node: Node) -> Serde[Any]:
     return node.value_serde
 
 
-def add_count(app: DeclaredApp, source: StreamLike[Any, Any], options: TableOptions) -> FoldNode:
+def add_count(app: AppCore, source: StreamLike[Any, Any], options: TableOptions) -> FoldNode:
     """Add a table that counts records."""
     name = checked_name(options.name or "", "table")
     return _fold_node(app, _keyed(source, name, options), name, options)
 
 
 def add_aggregation(
-    app: DeclaredApp,
+    app: AppCore,
     source: StreamLike[Any, Any],
     aggregation: Aggregation[Any],
     options: TableOptions,
@@ -531,7 +531,7 @@ def _keyed(source: StreamLike[Any, Any], name: str, options: TableOptions) -> No
 
 
 def _fold_node(
-    app: DeclaredApp,
+    app: AppCore,
     parent: Node,
     name: str,
     options: TableOptions,
@@ -669,7 +669,7 @@ def first_state(step: str, state_type: Any, init: Callable[[], Any] | None) -> C
 
 
 def late_topic(
-    app: DeclaredApp, parent: Node, late: str | DeclaredTopic[Any, Any] | None
+    app: AppCore, parent: Node, late: str | DeclaredTopic[Any, Any] | None
 ) -> DeclaredTopic[Any, Any] | None:
     known = app._topics.get(late) if isinstance(late, str) else late
     if known and any(isinstance(one, Converted) for one in (known.key_serde, known.value_serde)):

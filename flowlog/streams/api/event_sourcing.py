@@ -33,7 +33,7 @@ from .stream import Stream, Topic
 if TYPE_CHECKING:
     from flowlog.streams.connection.commands import Commands, HistoryEntry, Outcome
 
-    from .app import DeclaredApp
+    from .app_core import AppCore
 
 K = TypeVar("K")
 S = TypeVar("S")
@@ -68,7 +68,7 @@ class Aggregate(Generic[K, S]):
 
     def __init__(
         self,
-        app: DeclaredApp,
+        app: AppCore,
         name: str,
         *,
         state: type[S],

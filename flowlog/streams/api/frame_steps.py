@@ -28,7 +28,7 @@ from flowlog.streams.topology.nodes import FrameNode, Node
 from flowlog.streams.topology.topics import Topic
 
 if TYPE_CHECKING:
-    from .app import DeclaredApp
+    from .app_core import AppCore
 
 _LIBRARIES: Final = {("polars", "DataFrame"): "polars", ("pyarrow", "Table"): "pyarrow"}
 _OTHER_FRAMES: Final = {
@@ -73,7 +73,7 @@ def takes_frame(function: Callable[..., Any], names: Mapping[str, Any]) -> bool:
 
 
 def frame_step(
-    app: DeclaredApp,
+    app: AppCore,
     read: Function,
     names: Mapping[str, Any],
     *,

@@ -45,7 +45,7 @@ from .stream import StreamFunction, StreamLike, Topic, add_sink
 from .table import GlobalTable, Table, TableFunction
 
 if TYPE_CHECKING:
-    from .app import DeclaredApp
+    from .app_core import AppCore
 
 P = ParamSpec("P")
 K = TypeVar("K")
@@ -78,7 +78,7 @@ class JoinOptions:
 
 
 def join_decorator(
-    app: DeclaredApp,
+    app: AppCore,
     left: StreamLike[Any, Any],
     right: StreamLike[Any, Any] | GlobalTable[Any, Any],
     options: JoinOptions,
@@ -210,7 +210,7 @@ class JoinDecorator(Generic[K, A, B]):
 
     def __init__(
         self,
-        app: DeclaredApp,
+        app: AppCore,
         left: StreamLike[K, Any],
         right: StreamLike[K, Any] | GlobalTable[Any, Any],
         options: JoinOptions,
@@ -317,7 +317,7 @@ class TableJoinDecorator(Generic[K, A, B]):
     """`@app.join(table, table)`."""
 
     def __init__(
-        self, app: DeclaredApp, left: Table[K, Any], right: Table[K, Any], options: JoinOptions
+        self, app: AppCore, left: Table[K, Any], right: Table[K, Any], options: JoinOptions
     ) -> None:
         self._app = app
         self._left = left

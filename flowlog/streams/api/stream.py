@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from flowlog.streams.queries.texts import Time
     from flowlog.streams.records import Headers, Tombstone
 
-    from .app import DeclaredApp
+    from .app_core import AppCore
     from .table import Table, WindowedTable
 
 P = ParamSpec("P")
@@ -81,7 +81,7 @@ R = TypeVar("R")
 class StreamLike(Generic[K, V]):
     """Anything that records come from."""
 
-    _app: DeclaredApp
+    _app: AppCore
     _is_table: ClassVar[bool] = False
 
     @abstractmethod
@@ -262,7 +262,7 @@ class Mergeable(StreamLike[K, V]):
 class Stream(Mergeable[K, V]):
     """The records that a step emits."""
 
-    def __init__(self, app: DeclaredApp, node: Node) -> None:
+    def __init__(self, app: AppCore, node: Node) -> None:
         self._app = app
         self._node = node
         app._changed()
@@ -282,7 +282,7 @@ class Stream(Mergeable[K, V]):
 class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
     """A decorated function: the stream of its results, still callable as the function."""
 
-    def __init__(self, app: DeclaredApp, node: FunctionNode) -> None:
+    def __init__(self, app: AppCore, node: FunctionNode) -> None:
         super().__init__(app, node)
         self.__wrapped__ = node.function.call
         self.__name__ = getattr(node.function.call, "__name__", node.name)
@@ -329,7 +329,7 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
 
     def __init__(
         self,
-        app: DeclaredApp,
+        app: AppCore,
         name: str,
         *,
         key_serde: Serde[Any] | None,

@@ -42,7 +42,7 @@ from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_
 if TYPE_CHECKING:
     from flowlog.streams.connection.feeds import Feed
 
-    from .app import DeclaredApp
+    from .app_core import AppCore
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,7 +56,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 class _TableBase(StreamLike[K, V]):
     _is_table = True
 
-    def __init__(self, app: DeclaredApp, node: StoreNode) -> None:
+    def __init__(self, app: AppCore, node: StoreNode) -> None:
         self._app = app
         self._node = node
         app._changed()
@@ -415,7 +415,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
 class TableFunction(Table[K, V], Generic[P, T, K, V]):
     """A decorated fold: the table of its states, still callable as the function."""
 
-    def __init__(self, app: DeclaredApp, node: StoreNode, function: Callable[P, T]) -> None:
+    def __init__(self, app: AppCore, node: StoreNode, function: Callable[P, T]) -> None:
         super().__init__(app, node)
         self.__wrapped__ = function
         self.__doc__ = function.__doc__
@@ -436,7 +436,7 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
 class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
     """A decorated windowed fold: the table of its states, still callable as the function."""
 
-    def __init__(self, app: DeclaredApp, node: FoldNode, function: Callable[P, T]) -> None:
+    def __init__(self, app: AppCore, node: FoldNode, function: Callable[P, T]) -> None:
         super().__init__(app, node)
         self._fold_node = node
         self.__wrapped__ = function
@@ -464,7 +464,7 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
 class GlobalTable(Generic[K, V]):
     """The latest value of each key of a topic, in the memory of every worker."""
 
-    def __init__(self, app: DeclaredApp, node: GlobalTableNode) -> None:
+    def __init__(self, app: AppCore, node: GlobalTableNode) -> None:
         self._app = app
         self._node = node
         self._missed = MissedKeys("a lookup", node.name)

@@ -1,0 +1,585 @@
+"""An app's settings and topics, and the graph that its streams and tables add their steps to."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from types import UnionType
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+
+from flowlog.errors import ConfigError
+from flowlog.streams import on_error as policies
+from flowlog.streams.connection.attached import connection_of, find_connection
+from flowlog.streams.deprecated import regroup_changes, warn_deprecated
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.on_error import OnError
+from flowlog.streams.progress.horizon import TimeRules
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
+from flowlog.streams.serdes.formats.link import RegistryLink
+from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
+from flowlog.streams.topology.compile import Root, compile_topology
+from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.names import application_id, checked_name, name_and_version
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    GlobalTableNode,
+    Node,
+    SourceNode,
+    TableSourceNode,
+)
+from flowlog.streams.topology.resources import DeclaredResource
+from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.topology.topics import TopicPattern, checked_partitioner, timestamp_reader
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.emit import EmitOption
+from flowlog.streams.windows.kinds import WindowKind
+
+from .decorators import (
+    TableDecorator,
+    TableOptions,
+    TopicTable,
+    WindowedTableDecorator,
+    add_count,
+    add_latest,
+    add_window_rows,
+)
+from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
+from .table import Table, WindowedTable
+
+if TYPE_CHECKING:
+    from flowlog.registry.client import Registry
+    from flowlog.streams.connection.connection import Connection
+    from flowlog.streams.connectors.protocols import Sink, Source
+    from flowlog.streams.queries.local import QueryService
+
+    from .connectors import SourceDecorator
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+Processing = Literal["exactly_once", "at_least_once"]
+
+
+class AppCore:
+    """What the parts of an app know of it. `DeclaredApp` adds the ways to declare steps."""
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        on_error: OnError = policies.STOP,
+        processing: Processing = "exactly_once",
+        partitions: int | None = None,
+        version: int = 1,
+        max_ahead: Duration | None = None,
+        future_start: bool = True,
+        replication_factor: int | None = None,
+        registry: str | Registry | None = None,
+        accept_missing_input: Collection[str] = (),
+        accept_grown_input: Collection[str] = (),
+    ) -> None:
+        if processing not in ("exactly_once", "at_least_once"):
+            raise ConfigError(
+                f"processing={processing!r}", hint='"exactly_once" or "at_least_once"'
+            )
+        self.processing: Processing = processing
+        if type(version) is not int or version < 1:
+            raise ConfigError(f"version={version!r}", hint="1, 2, 3 and so on")
+        self.name = checked_name(name, "app")
+        if name_and_version(name) != (name, 1):
+            raise ConfigError(
+                f"app name {name!r} looks like a version of another app",
+                hint='as in fl.App("shop", version=2)',
+            )
+        self.version = version
+        self.on_error = policies.checked(on_error)
+        self.partitions = partitions
+        self._time_rules = TimeRules(None if max_ahead is None else to_ms(max_ahead), future_start)
+        if replication_factor is not None and (
+            type(replication_factor) is not int or not 0 < replication_factor < 2**15
+        ):
+            raise ConfigError(
+                f"replication_factor={replication_factor!r}", hint="1, 2, 3 and so on"
+            )
+        self.replication_factor = replication_factor
+        self._accepted_missing = _topic_names(accept_missing_input)
+        self._accepted_grown = _topic_names(accept_grown_input)
+        self._registry = RegistryLink(registry)
+        self._rekeyed_tables: dict[str, FoldNode] = {}
+        self._roots: dict[str, Root] = {}
+        self._patterns: dict[str, SourceNode] = {}
+        self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
+        self._global_tables: dict[str, GlobalTableNode] = {}
+        self._topic_tables: list[TopicTable[Any, Any]] = []
+        self._resources: list[DeclaredResource] = []
+        self._connectors: dict[str, DeclaredConnector] = {}
+        self._topology: Topology | None = None
+        self._query_service: QueryService | None = None
+
+    def __repr__(self) -> str:
+        return f"<app {self.name}>"
+
+    # Topics
+
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        value: type[V] | Serde[V],
+        ts: str | Callable[[V], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        partitioner: Callable[[str, V, int], int] | None = None,
+    ) -> Topic[str, V]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
+        ts: str | Callable[[V], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        partitioner: Callable[[K, V, int], int] | None = None,
+    ) -> Topic[K, V]: ...
+    # Type checkers do not accept `Paid | Refunded` as a `type`: annotate the variable.
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        value: UnionType,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        partitioner: Callable[[str, Any, int], int] | None = None,
+    ) -> Topic[str, Any]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        *,
+        key: type[K] | Serde[K],
+        value: UnionType,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        partitioner: Callable[[K, Any, int], int] | None = None,
+    ) -> Topic[K, Any]: ...
+    def topic(
+        self,
+        name: str,
+        *,
+        key: Any = None,
+        value: Any,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        partitioner: Callable[[Any, Any, int], int] | None = None,
+    ) -> Topic[Any, Any]:
+        """Declare a topic; it is created when a worker starts, unless it exists.
+
+        Args:
+            key: the type of the keys; by default they are decoded as text when needed.
+            value: the type of the values, which are JSON unless it is text, bytes or a number. Or a
+                format, as `fl.avro(Order)`; keys may have one too.
+            ts: the field of the value, or a function of it, that is the record's time (ms since
+                1970 or a datetime); the record's own timestamp unless given.
+            partitions: the partition count, if the topic is created.
+            config: settings in Kafka's spelling, if the topic is created.
+            partitioner: chooses the partition of each record that the app writes there, from its
+                key, its value and the partition count. A missing key or value is None.
+
+        Raises:
+            ConfigError: an invalid topic name, a type without a serde, a field that
+                the type does not have, or a topic declared twice.
+        """
+        if name in self._topics:
+            raise ConfigError(
+                f"topic {name!r} is declared twice",
+                hint="call app.topic() once, and use the result in both places",
+            )
+        topic: Topic[Any, Any] = Topic(
+            self,
+            name,
+            key_serde=None if key is None else key_serde_in(name, key, self._registry),
+            value_serde=value_serde_in(name, value, self._registry),
+            timestamp_of=timestamp_reader(ts, value),
+            partitions=partitions,
+            config=config,
+            partitioner=checked_partitioner(partitioner),
+        )
+        self._topics[name] = topic
+        self._changed()
+        return topic
+
+    @overload
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        value: type[V] | Serde[V],
+        ts: str | Callable[[V], int | datetime] | None = None,
+    ) -> Stream[str, V]: ...
+    @overload
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
+        ts: str | Callable[[V], int | datetime] | None = None,
+    ) -> Stream[K, V]: ...
+    @overload
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        key: Any = None,
+        value: UnionType,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+    ) -> Stream[Any, Any]: ...
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        key: Any = None,
+        value: Any,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+    ) -> Stream[Any, Any]:
+        """The records of all topics whose whole name matches a regular expression.
+
+        Each topic is read from its first record, also if it is created while workers run. Topics
+        that the app writes, and Kafka's own, are left out. Put `by=` or `.repartition()` before any
+        state. The other arguments are as in `topic`.
+
+        Raises:
+            ConfigError: an invalid pattern, or one that is declared twice; else as `topic`.
+        """
+        topic = TopicPattern(
+            pattern,
+            key_serde=None if key is None else key_serde_in(str(pattern), key, self._registry),
+            value_serde=value_serde_in(str(pattern), value, self._registry),
+            timestamp_of=timestamp_reader(ts, value),
+            partitions=self.partitions,
+        )
+        if topic.name in self._patterns:
+            raise ConfigError(
+                f"pattern {topic.name} is declared twice",
+                hint="call app.topics_matching() once, and use the result in both places",
+            )
+        node = self._patterns[topic.name] = SourceNode(
+            name=topic.name,
+            key_serde=plain_of(topic.key_serde),
+            value_serde=plain_of(topic.value_serde),
+            topic=topic,
+        )
+        return Stream(self, node)
+
+    @overload
+    def source(
+        self,
+        name: str,
+        source: Source[K, V],
+        *,
+        ts: str | Callable[[V], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        on_error: OnError | None = None,
+        history: bool = False,
+    ) -> Topic[K, V]: ...
+    @overload
+    def source(
+        self,
+        name: str,
+        *,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        on_error: OnError | None = None,
+        history: bool = False,
+    ) -> SourceDecorator: ...
+    def source(
+        self,
+        name: str,
+        source: Source[Any, Any] | None = None,
+        *,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        on_error: OnError | None = None,
+        history: bool = False,
+    ) -> Topic[Any, Any] | SourceDecorator:
+        """Declare a topic that a source of `fl.io` fills, or decorate a generator function that does.
+
+        The function takes the last committed position, None at first, and yields pairs of a value
+        and the position after it. One worker runs the source. `app.test()` runs none.
+
+        Args:
+            ts, partitions, config: as in `topic`.
+            on_error: for a row that cannot be read; the app's policy unless given.
+            history: its records are old, and come in any order. No window closes before the source
+                has ended, and its topic keeps the records for ever.
+        """
+        from .connectors import SourceDecorator
+
+        self._check_connector_name(name)
+        decorator = SourceDecorator(self, name, ts, partitions, config, on_error, history)
+        return decorator if source is None else decorator.add(source)
+
+    @property
+    def topics(self) -> Mapping[str, Topic[Any, Any]]:
+        """The topics that the app has declared or named so far."""
+        return {name: topic for name, topic in self._topics.items() if isinstance(topic, Topic)}
+
+    # Use
+
+    def topology(self) -> Topology:
+        """The app's compiled topology.
+
+        Raises:
+            TopologyError: its parts do not fit together.
+        """
+        if self._topology is None:
+            for table in self._topic_tables:
+                self._table_of(table._topic)
+            regroup_changes([*self._roots.values(), *self._patterns.values()])
+            compiled = compile_topology(
+                application_id(self.name, self.version),
+                [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
+                on_error=self.on_error,
+                declared=list(self._topics.values()),
+                global_tables=list(self._global_tables.values()),
+                time_rules=self._time_rules,
+                resources=self._resources,
+                connectors=list(self._connectors.values()),
+            )
+            self._topology = replace(
+                compiled,
+                accepted_missing=self._accepted_missing,
+                accepted_grown=self._accepted_grown,
+            )
+        return self._topology
+
+    # For the parts of an app
+
+    def set_query_service(self, queries: QueryService | None) -> None:
+        """Set the object that serves table queries; the runtime calls this."""
+        self._query_service = queries
+
+    def answer_with(self, questions: QueryService | None) -> None:
+        """Deprecated: use `set_query_service`."""
+        warn_deprecated("app.answer_with()", "use app.set_query_service()")
+        self.set_query_service(questions)
+
+    def _count(
+        self,
+        source: StreamLike[K, Any],
+        *,
+        name: str,
+        window: WindowKind | None,
+        emit: EmitOption,
+        late: str | Topic[Any, Any] | None,
+        idle_close: Duration | None,
+        backfill: bool,
+    ) -> Table[K, int] | WindowedTable[K, int]:
+        """Implement `source.count(...)`."""
+        options = TableOptions(
+            window=window,
+            emit=checked_emit(emit, window, late, idle_close),
+            late=late,
+            idle_close=idle_close,
+            name=name,
+            backfill=backfill,
+        )
+        node = add_count(self, source, options)
+        return Table(self, node) if window is None else WindowedTable(self, node)
+
+    def _to_table(self, source: StreamLike[K, V], name: str) -> Table[K, V]:
+        """Implement `source.to_table(...)`."""
+        return Table(self, add_latest(self, source, name))
+
+    def _window_rows(
+        self, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
+    ) -> Table[Any, Any]:
+        """Implement `windowed_table.to_table(...)`."""
+        return Table(self, add_window_rows(self, windows, name, row))
+
+    def _changed(self) -> None:
+        self._topology = None
+
+    def _source_of(self, topic: Topic[Any, Any]) -> SourceNode:
+        root = self._roots.get(topic.name)
+        if root is None:
+            root = self._roots[topic.name] = SourceNode(
+                name=topic.name,
+                key_serde=plain_of(topic.key_serde),
+                value_serde=plain_of(topic.value_serde),
+                topic=topic,
+                rewrites_keys=rewriter_of(topic.key_serde) is not None,
+            )
+            self._changed()
+        if not isinstance(root, SourceNode):
+            raise TopologyError(
+                f"topic {topic.name} is read as a table and as a stream",
+                hint="take the table's changes: @app.stream(table)",
+            )
+        return root
+
+    def _check_source(self, source: object, usage: str) -> None:
+        """Check that steps of this app can read from `source`.
+
+        Raises:
+            ConfigError: it is not a topic, stream or table, or it belongs to another app.
+        """
+        if isinstance(source, StreamLike) and source._app is not self:
+            raise ConfigError(
+                f"{source!r} belongs to {source._app!r}, not to {self!r}",
+                hint="apps share data through topics: declare the topic in both",
+            )
+        if isinstance(source, TableDecorator | WindowedTableDecorator):
+            raise ConfigError(
+                "app.table(...) with options such as name= is a decorator for a fold, not a table",
+                hint="put it over a fold function; a topic read as a table takes only key= and value=",
+            )
+        if not isinstance(source, str | StreamLike):
+            raise ConfigError(f"{source!r} is not a topic, stream or table", hint=usage)
+
+    def _stream(self, source: str | StreamLike[Any, Any], usage: str) -> StreamLike[Any, Any]:
+        """The source, or the declared topic of that name. Raises as `_check_source`."""
+        self._check_source(source, usage)
+        if not isinstance(source, str):
+            return source
+        if source not in self.topics:
+            raise ConfigError(
+                f"the type of the values in topic {source!r} is not known",
+                hint=f'declare it first: app.topic("{source}", value=...)',
+            )
+        return self.topics[source]
+
+    def _input(self, sources: Sequence[str | StreamLike[Any, Any]], value_type: Any) -> Node:
+        """The step whose records a function gets.
+
+        Args:
+            value_type: the function's parameter type, used for topics given only by name.
+        """
+        streams = [
+            self._named_topic(source, value_type) if isinstance(source, str) else source
+            for source in sources
+        ]
+        nodes = [stream._as_node() for stream in streams]
+        return add_merge(nodes) if len(nodes) > 1 else nodes[0]
+
+    def _named_topic(self, name: str, value_type: Any) -> Topic[Any, Any]:
+        known = self._topics.get(name)
+        if isinstance(known, Topic):
+            return known
+        if value_type is UNSET:
+            raise TopologyError(
+                f"the type of the values in topic {name!r} is not known",
+                code="TYPE_UNKNOWN",
+                hint=f'annotate the function\'s parameter, or declare app.topic("{name}", value=...)',
+            )
+        return self.topic(name, value=value_type)
+
+    def _sink_topic(self, topic: str | Topic[Any, Any], node: Node) -> Topic[Any, Any]:
+        """The topic that a step writes; a topic given only by name gets the step's types."""
+        if isinstance(topic, Topic):
+            return topic
+        if not isinstance(topic, str):
+            raise ConfigError(f"{topic!r} is not a topic", hint="app.topic(...), or its name")
+        known = self._topics.get(topic)
+        if isinstance(known, Topic):
+            return known
+        if node.value_serde is None:
+            raise TopologyError(
+                f"the type of what {node.name} writes to topic {topic!r} is not known",
+                code="TYPE_UNKNOWN",
+                hint=f'annotate its result, or declare app.topic("{topic}", value=...)',
+            )
+        declared: Topic[Any, Any] = Topic(
+            self, topic, key_serde=node.key_serde, value_serde=plain_of(node.value_serde)
+        )
+        self._topics[topic] = declared
+        return declared
+
+    def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
+        self._topics.setdefault(topic.name, topic)
+
+    def _add_sink(self, stream: StreamLike[Any, Any], sink: Sink, **options: Any) -> None:
+        """Implement `stream.to(sink)`."""
+        from .connectors import add_connector_sink
+
+        add_connector_sink(self, stream, sink, **options)
+
+    def _check_connector_name(self, name: str) -> None:
+        if name in self._connectors:
+            raise ConfigError(
+                f"two connectors are named {name!r}", hint='name one, as in .to(sink, name="...")'
+            )
+
+    def _add_connector(self, connector: DeclaredConnector) -> None:
+        self._connectors[connector.name] = connector
+        self._changed()
+
+    def _connection(self) -> Connection:
+        return connection_of(self)
+
+    def _queries(self) -> QueryService:
+        if self._query_service is not None:
+            return self._query_service
+        if find_connection(self) is None:
+            raise ConfigError(
+                f"{self.name} does not run in this process",
+                hint="tables can be queried inside a worker, in app.connect(), app.running() and"
+                " app.test(), and after app.start()",
+            )
+        return self._connection().queries
+
+    def _declared(self, source: str | Topic[Any, Any], key: Any, value: Any) -> Topic[Any, Any]:
+        """The topic of a table; declare it if necessary."""
+        if not isinstance(source, str):
+            return source
+        known = self.topics.get(source)
+        if known is not None:
+            return known
+        if value is None:
+            raise ConfigError(f"the type of table {source!r} is missing", hint="value=User")
+        return self.topic(source, key=key, value=value) if key else self.topic(source, value=value)
+
+    def _table_of(self, topic: Topic[Any, Any]) -> TableSourceNode | FoldNode:
+        """The step that materializes a topic as a table; there is one per topic."""
+        if rewriter_of(topic.key_serde):  # Its plain keys belong in other partitions.
+            if topic.name not in self._rekeyed_tables:
+                topic.config.setdefault("cleanup.policy", "compact")
+                self._rekeyed_tables[topic.name] = add_latest(self, topic, topic.name)
+                self._changed()
+            return self._rekeyed_tables[topic.name]
+        root = self._roots.get(topic.name)
+        if root is None:
+            key_serde = topic.key_serde or STR
+            root = self._roots[topic.name] = TableSourceNode(
+                name=topic.name,
+                key_serde=key_serde,
+                value_serde=rows_of(topic.value_serde),
+                state_key_serde=key_serde,
+                state_serde=rows_of(topic.value_serde),
+                topic=topic,
+            )
+            self._changed()
+        if not isinstance(root, TableSourceNode):
+            raise TopologyError(
+                f"topic {topic.name} is read as a stream and as a table",
+                hint="read it as a table, and its changes with @app.stream(table)",
+            )
+        return root
+
+
+def _topic_names(names: Collection[str]) -> frozenset[str]:
+    return frozenset([names] if isinstance(names, str) else names)

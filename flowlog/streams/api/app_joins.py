@@ -1,0 +1,245 @@
+"""`app.join`, with a signature for each kind of join."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Literal, TypeVar, overload
+
+from flowlog.streams import on_error as policies
+from flowlog.streams.durations import Duration
+from flowlog.streams.on_error import OnError
+from flowlog.streams.topology.nodes import (
+    How,
+)
+
+from .app_core import AppCore
+from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
+from .stream import StreamLike, Topic
+from .table import GlobalTable, Table
+
+K = TypeVar("K")
+K2 = TypeVar("K2")
+V = TypeVar("V")
+W = TypeVar("W")
+
+
+class JoinMethods(AppCore):
+    """A part of `DeclaredApp`."""
+
+    # A table is also a stream, so order matters: the first matching overload wins.
+    @overload
+    def join(  # type: ignore[overload-overlap]
+        self,
+        left: Table[K, V],
+        right: Table[K, W],
+        *,
+        how: Literal["inner"] = "inner",
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V, W]: ...
+    @overload
+    def join(  # type: ignore[overload-overlap]
+        self,
+        left: Table[K, V],
+        right: Table[K, W],
+        *,
+        how: Literal["left"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: Table[K, V],
+        right: Table[K, W],
+        *,
+        how: Literal["outer"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V | None, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: Table[K, V],
+        right: Table[K2, W],
+        *,
+        fk: str | Callable[[V], K2 | None],
+        how: Literal["inner"] = "inner",
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V, W]: ...
+    @overload
+    def join(
+        self,
+        left: Table[K, V],
+        right: Table[K2, W],
+        *,
+        fk: str | Callable[[V], K2 | None],
+        how: Literal["left"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: Table[K, W],
+        *,
+        how: Literal["inner"] = "inner",
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, W]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: Table[K, W],
+        *,
+        how: Literal["left"],
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: GlobalTable[K2, W],
+        *,
+        on: Callable[[V], K2 | None],
+        how: Literal["inner"] = "inner",
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, W]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: GlobalTable[K2, W],
+        *,
+        on: Callable[[V], K2 | None],
+        how: Literal["left"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: StreamLike[K, W],
+        *,
+        within: Within,
+        how: Literal["inner"] = "inner",
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, W]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: StreamLike[K, W],
+        *,
+        within: Within,
+        how: Literal["left"],
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: StreamLike[K, W],
+        *,
+        within: Within,
+        how: Literal["outer"],
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V | None, W | None]: ...
+    def join(
+        self,
+        left: str | StreamLike[Any, Any],
+        right: str | StreamLike[Any, Any] | GlobalTable[Any, Any],
+        *,
+        on: Callable[[Any], Any] | None = None,
+        fk: str | Callable[[Any], Any] | None = None,
+        how: How = "inner",
+        within: Within | None = None,
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> Any:
+        """Decorate a function of two values that have the same key.
+
+        - A stream and a table: every record with what the table has for its key at that time.
+          Where `how="left"`, also records without such a row; the second value is then None.
+        - Two streams: every pair of records `within` the given time of each other, once. "left" and
+          "outer" emit an unmatched record once no match can arrive any more.
+        - Two tables: a table that is updated when either changes.
+        - A stream and a global table: like a stream and a table, but by any key from the record.
+
+        Args:
+            on: the key in a global table, from the record's value.
+            fk: join the rows of two tables by a key that is in the left one's values: the name of
+                the field, or a function of the value. The result has the left table's keys.
+            within: "5m", or ("-5m", "10m"): the time range of the right record, relative to
+                the left one.
+            history: keep a table's row versions for this long, e.g. "1d". Each record is then
+                joined with the version of its own time, in whatever order they arrive.
+            grace: how long after `within`, in stream time, late records are still joined; with
+                `history`, how long each record waits for late versions.
+            late: the topic for records past the grace; by default they are dropped with a warning.
+            idle_close: emit unmatched records after this long without any record.
+            backfill: if a join of two tables is added to an app that has run, it begins with their rows.
+            to: a topic for the results, or its name.
+
+        Raises:
+            ConfigError: options that do not go together.
+            TopologyError: keys of different types.
+        """
+        usage = "@app.join(orders, users)"
+        left = self._stream(left, usage)
+        right = right if isinstance(right, GlobalTable) else self._stream(right, usage)
+        if on_error is not None:
+            policies.checked(on_error)
+        options = JoinOptions(
+            how, to, name, on_error, within, grace, late, idle_close, on, fk, history, backfill
+        )
+        return join_decorator(self, left, right, options)
