@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from flowlog.streams.control.version_diff import diff_versions
 from tests.streams.life.advice import enter
 from tests.streams.life.model import BrokenRuleError
-from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, NEEDS, SINKS, WINDOWS
+from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, NEEDS, SINKS, TABLE_SINKS, WINDOWS
 from tests.streams.life.records import FAILING, USERS
 
 OPERATIONS = {}
@@ -118,6 +118,18 @@ def bring_table_back(life):
     """A release is taken back for a while, and then deployed again."""
     program = life.program
     remove_table(life)
+    life.sell(4)
+    life.check()
+    life.edit(program)
+    life.deploy()
+
+
+@operation(*TABLE_SINKS)
+def bring_sink_back(life):
+    """A table goes on for a while without its sink."""
+    program = life.program
+    life.edit(replace(program, parts=program.parts - {one_of(life, program.having(TABLE_SINKS))}))
+    life.deploy()
     life.sell(4)
     life.check()
     life.edit(program)
