@@ -1,16 +1,20 @@
-"""Decides which stores lose a key. Pure."""
+"""Decides which stores and sinks lose a key. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
+from flowlog.streams.queries.texts import key_from_text
+from flowlog.streams.serdes.serde import plain_of
+from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology import key_lineage as lineage
+from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
@@ -18,11 +22,13 @@ from flowlog.streams.topology.topology import Topology
 EncodeKey = Callable[[StoreNode], bytes]
 """Returns the key as a store has it. Raises ConfigError if the store has keys of another type."""
 
+_BY_TIME: Final = "; only records with a later timestamp count as new"
+
 
 class ForgetStep(NamedTuple):
-    """What happens to a table, or where bytes remain and until when."""
+    """What happens to a table or a sink, or where bytes remain and until when."""
 
-    action: Literal["erase", "follow", "keep", "remains"]
+    action: Literal["erase", "follow", "skip", "keep", "remains"]
     kind: str
     name: str
     detail: str
@@ -59,6 +65,15 @@ def plan_forget(
             )
         else:
             spared |= {node.name, *lineage.origins_of(node)}
+    sinks = lineage.stream_sinks(topology)
+    for sink in (one for one in sinks if not (tables or one.window_bytes)):
+        new = lineage.origins_of_sink(sink) - origins.keys() - spared
+        try:
+            origins |= dict.fromkeys(
+                new, key_from_text(plain_of(sink.topic.key_serde_or_text), text)
+            )
+        except ConfigError:
+            spared |= new
     aggregates = [one for one in stores if one.replays and one.name in keys]
     if plain := [one.name for one in aggregates if not one.secrets_topic]:
         raise StateError(
@@ -76,7 +91,8 @@ def plan_forget(
     )
     rewritten = lineage.rewritten_topics(topology)
     shown = (node for node in stores if node.is_table or not lineage.follows_tables(node))
-    return ForgetPlan(request, tuple(_step(node, request, rewritten) for node in shown))
+    steps = [_step(node, request, rewritten) for node in shown]
+    return ForgetPlan(request, (*steps, *(_sink_step(one, request, rewritten) for one in sinks)))
 
 
 def _chosen_keys(
@@ -129,8 +145,18 @@ def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> Forg
         reason = f"they are {node.state_key_serde.name}" if request.is_everywhere else "not chosen"
         return ForgetStep("keep", kind, node.name, f"{detail}; {reason}")
     if not lineage.is_traceable(node, request.tables, rewritten):
-        detail += "; only records with a later timestamp count as new"
+        detail += _BY_TIME
     return ForgetStep("erase", kind, node.name, detail)
+
+
+def _sink_step(sink: DeclaredSink, request: Erasure, rewritten: Collection[str]) -> ForgetStep:
+    detail = f"keys of {', '.join(sorted(lineage.origins_of_sink(sink)))}"
+    if key_in_sink(sink, request) is None:
+        return ForgetStep("keep", "sink", sink.name, f"{detail}; a resync writes all results again")
+    detail += "; it skips the key's old results, also those that it has not read yet"
+    if sink.node and not lineage.is_traceable(sink.node, request.tables, rewritten):
+        detail += _BY_TIME
+    return ForgetStep("skip", "sink", sink.name, detail)
 
 
 def is_affected(node: StoreNode, erased: Mapping[str, bytes]) -> bool:

@@ -12,6 +12,7 @@ from flowlog.streams.operators.sealed_events import ERA
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.key_lineage import steps_before
 from flowlog.streams.topology.names import erasure_topic, failure_topic, replay_topic
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
@@ -85,12 +86,8 @@ def _topics(
                 f"for ever: the key, times, command ids and encrypted values{plain}",
             )
         elif kind == "sink topic":
-            keep = to_text(next(one.keep_ms for one in sinks if one.topic.name == topic))
-            yield (
-                kind,
-                topic,
-                f"until {keep} (keep=) after the sink has written their whole segment",
-            )
+            sink = next(one for one in sinks if one.topic.name == topic)
+            yield kind, topic, _kept_results(sink, request)
         elif topic in existing:
             yield kind, topic, kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
     for node in affected:
@@ -108,11 +105,24 @@ def _topics(
         )
 
 
+def _kept_results(sink: DeclaredSink, request: Erasure) -> str:
+    detail = f"until {to_text(sink.keep_ms)} (keep=) after the sink has written their whole segment"
+    earlier = {one.name for one in steps_before(sink.node)} if sink.node else set()
+    if aggregates := sorted(earlier & request.secrets.keys()):
+        detail += f"; what it has of the events of {', '.join(aggregates)} is not encrypted"
+    return detail
+
+
 def _other_places(topology: Topology, request: Erasure) -> Iterator[tuple[str, str, str]]:
     for topic in (one for one in topology.internal_topics if one.kind == "repartition"):
         yield "repartition", topic.name, "until the workers have trimmed their whole segment"
     for source in (one for one in topology.connectors if one.kind == "source"):
-        yield "source", source.name, f"{_BY_HAND}; a copy that the source reads later counts as new"
+        again = (
+            "it keeps no positions, so a record that is delivered again"
+            if source.info.on_every_worker
+            else "a copied file, or a record that it reads again without a position,"
+        )
+        yield "source", source.name, f"{_BY_HAND}; {again} counts as new and brings the key back"
     for version in request.others:
         yield "kept version", version, "until it is deleted; a rollback erases the key there first"
     yield "files", "state folders", "until RocksDB compacts them, or you delete the folders"

@@ -42,7 +42,6 @@ class SinkRepairFacts:
     app: the application id of the live version.
     can_empty: the sink can delete the target's rows, and no other sink has written any.
     erased_ends: the topic's end offsets after each erasure in the sink's table.
-    has_erasures: the app has forgotten a key.
     """
 
     sink: DeclaredSink
@@ -53,7 +52,6 @@ class SinkRepairFacts:
     can_empty: bool
     has_workers: bool
     erased_ends: Sequence[Mapping[int, int]] = ()
-    has_erasures: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +102,6 @@ def open_for_repair(
                 for request, ends in erasures.cuts_in(topic, topic_id)
                 if sink.table and is_affected(sink.table, request.tables)
             ],
-            has_erasures=bool(erasures.requests),
         )
         yield writer, facts
 
@@ -137,8 +134,6 @@ def plan_repair(
         starts = {one.number: max(one.first_offset, one.held.start) for one in parts}
         if (gaps := list(_missing_results(facts))) and not accepts_gap:
             raise _not_kept(sink, gaps[0])
-        if facts.has_erasures and table is None:
-            gaps.append("results of forgotten keys are written again: delete them in the target")
     move = SinkMoved(
         sink.topic.name,
         facts.topic_id,

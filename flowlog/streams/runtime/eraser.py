@@ -113,7 +113,7 @@ class Eraser:
             own = {topic.name for topic in topics.topology.internal_topics}
             offsets = {p: positions[p.topic, p.number].offset for p in parts if p.topic not in own}
             sinks = (one for one in topics.topology.connectors if one.kind == "sink")
-            if written := admin.partitions([one.topic.name for one in sinks if one.table]):
+            if written := admin.partitions({one.topic.name for one in sinks}):
                 offsets = {**admin.end_offsets(written), **offsets}
             if request in self.log.read().unfinished:
                 self.log.finish(request, input_ends(admin, offsets))

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from flowlog.streams.operators import command_records
 from flowlog.streams.operators.timers import source_message
 from flowlog.streams.topology import key_lineage as lineage
+from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.topology import Topology
 
@@ -32,6 +33,17 @@ class ErasedKey(NamedTuple):
     by_time: bool
 
 
+def key_in_sink(sink: DeclaredSink, request: Erasure) -> bytes | None:
+    """The key whose old results a stream's sink must not write; None if the erasure spares the sink."""
+    origins = lineage.origins_of_sink(sink)
+    stores = list(lineage.stores_before(sink.node, keeping_keys=True)) if sink.node else []
+    if stores and all(one.name in request.spared for one in stores):
+        return None
+    if shared := origins & request.origins.keys():
+        return request.origins[min(shared)]
+    return request.key if request.is_everywhere and not origins <= request.spared else None
+
+
 class ErasedKeys:
     """It does no I/O. A record's *era* is the number of the last erasure before it, or 0."""
 
@@ -40,6 +52,8 @@ class ErasedKeys:
         """Those that have ended, and the one in progress."""
         self.cuts: list[ErasureCut] = []
         self.by_store = defaultdict[str, dict[bytes, ErasedKey]](dict)
+        self.by_sink_topic = defaultdict[str, dict[bytes, ErasedKey]](dict)
+        """For the topics that only a stream's sink reads."""
         self.by_key = defaultdict[bytes, list[Erasure]](list)
         self._topology, self._topic_ids = topology, topic_ids
         self._inputs = set(topology.source_topics()) - {x.name for x in topology.internal_topics}
@@ -61,7 +75,11 @@ class ErasedKeys:
         for node in (one for one in self._stores if one.name in keys):
             by_time = not lineage.is_traceable(node, keys, self._rewritten)
             self.by_store[node.name][keys[node.name]] = ErasedKey(request.number, by_time)
-        for key in {request.key, *request.tables.values()}:
+        for sink in lineage.stream_sinks(self._topology):
+            if sink.node and (key := key_in_sink(sink, request)) is not None:
+                by_time = not lineage.is_traceable(sink.node, keys, self._rewritten)
+                self.by_sink_topic[sink.topic.name][key] = ErasedKey(request.number, by_time)
+        for key in {request.key, *request.tables.values(), *request.origins.values()}:
             self.by_key[key].append(request)
 
     def keys_of(self, request: Erasure) -> dict[str, bytes]:

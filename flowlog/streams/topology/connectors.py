@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import TIMESTAMP_MAX_MS, refuse_timestamp
+from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
 
 from .nodes import Node, StoreNode
 from .rekeying import skips_old_events
@@ -73,6 +74,14 @@ class DeclaredSink:
     def repeats_after_reset(self) -> bool:
         """Whether the app then writes the sink's results again."""
         return self.node is not None and not skips_old_events(self.node)
+
+    @property
+    def window_bytes(self) -> int:
+        """How many bytes at the end of its keys are the times of windows."""
+        if self.node is not None:
+            return self.node.window_bytes
+        sizes = {"windowed": START_BYTES, "session": SPAN_BYTES}
+        return sizes.get(self.topic.key_serde_or_text.format, 0)
 
     @property
     def info(self) -> SinkInfo:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 
 from .compile import all_steps
+from .connectors import DeclaredSink
 from .nodes import (
     FoldNode,
     ForeignKeyJoinNode,
@@ -49,6 +50,24 @@ def origins_of(node: Node) -> set[str]:
         else:
             origins |= origins_of(parent)
     return origins
+
+
+def stream_sinks(topology: Topology) -> list[DeclaredSink]:
+    """The sinks of streams and of topics."""
+    return [x for x in topology.connectors if isinstance(x, DeclaredSink) and not x.is_table]
+
+
+def origins_of_sink(sink: DeclaredSink) -> set[str]:
+    """See `origins_of`."""
+    return origins_of(sink.node) if sink.node else {sink.topic.name}
+
+
+def rekeyed_for_sinks(topology: Topology) -> set[str]:
+    """The names of the steps whose results get other keys on their way to a stream's sink."""
+    steps = {
+        step for sink in stream_sinks(topology) if sink.node for step in steps_before(sink.node)
+    }
+    return {earlier.name for step in steps if _sets_keys(step) for earlier in steps_before(step)}
 
 
 def stores_before(node: Node, *, keeping_keys: bool) -> Iterator[StoreNode]:

@@ -27,6 +27,7 @@ from flowlog.streams.connectors.protocols import (
 )
 from flowlog.streams.control.connector_log import ConnectorLog
 from flowlog.streams.control.creating import ids_of
+from flowlog.streams.control.erased_results import ErasedResults
 from flowlog.streams.control.sink_starts import (
     SinkStart,
     read_sink_commits,
@@ -86,6 +87,7 @@ class _SinkFeeder:
         self._decode_migrated = sink_decoder(sink.table)
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
         self._guard = sink.table and TableRowGuard(turn.admin, sink, sink.table, self._topic_id)
+        self._erased = ErasedResults(turn.admin, sink, self._topic_id)
         self._commits: dict[int, SinkCommit] = {}
         """Where each partition stands."""
         self._committed: dict[int, SinkCommit] = {}
@@ -150,6 +152,7 @@ class _SinkFeeder:
                 return
             if polled.batches:
                 self._check_topic()
+                self._erased.refresh()
             now_s = turn.clock.monotonic_s()
             self._take(polled, now_s)
             if self._keeps_offsets and not self._commit():
@@ -217,6 +220,7 @@ class _SinkFeeder:
         if guard and messages:
             guard.check_type(messages[-1])
         is_erased = guard.is_erased if guard and guard.erased else None
+        read, messages = messages, self._erased.without_old(messages)
         has_ts = topic.timestamp_of is not None
         rows: list[SinkRow] = []
         begin, base = 0, position_of(self._commits[partition].generation, 0)
@@ -246,6 +250,8 @@ class _SinkFeeder:
                 self._write_rows(partition, rows, messages[begin : at + 1])
                 rows, begin = [], at + 1
         self._write_rows(partition, rows, messages[begin:])
+        if read and self._commits[partition].offset <= read[-1].offset():
+            self._store(partition, [], read[-1])
 
     def _write_rows(self, partition: int, rows: list[SinkRow], messages: Sequence[Any]) -> None:
         """Halve a refused batch until the row is found."""

@@ -24,7 +24,7 @@ class Outputs:
         """`refuse` is called for rows that cannot be written, with their topic."""
         self._refuse = refuse
         self.before_send: Callable[[str, list[OutRow]], None] = lambda topic, rows: None
-        """May replace some of a topic's rows."""
+        """May replace or remove some of a topic's rows."""
         self._rows: dict[str, list[OutRow]] = {}
         self._partitions: dict[str, list[int]] = {}
         """For topics with a partitioner, the partition of each row."""

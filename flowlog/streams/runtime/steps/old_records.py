@@ -1,4 +1,4 @@
-"""Keeps the old records of erased keys out of one task's stores.
+"""Keeps the old records of erased keys out of one task's stores, and of its streams' sinks.
 
 In a repartition topic, a record's offset does not tell its era. So the writer adds the header `ERA_HEADER`
 where the era may matter, and the reader takes it off. A record without the header has era 0.
@@ -7,10 +7,12 @@ where the era may matter, and the reader takes it off. A record without the head
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any, Final
 
 from flowlog.streams.ports import OutRow
 from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.topology.key_lineage import rekeyed_for_sinks, stream_sinks
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 
@@ -76,13 +78,37 @@ class OldRecords:
             step, key, message
         )
 
-    def add_eras(self, topic: str, rows: list[OutRow]) -> None:
-        """Called with the rows that are about to be sent to a topic."""
+    def before_send(self, topic: str, rows: list[OutRow]) -> None:
+        """Drop the old results among a sink's rows, or add eras to those of a repartition topic."""
+        if keys := self._erased.by_sink_topic.get(topic):
+            end, is_old = self._key_ends[topic], self._erased.is_old
+            rows[:] = [
+                row
+                for row in rows
+                if (erased := keys.get((row[0] or b"")[:end])) is None
+                or row[1] is None
+                or not is_old(erased, row[4], row[2])
+            ]
+        self._add_eras(topic, rows)
+
+    @cached_property
+    def _key_ends(self) -> dict[str, int | None]:
+        return {one.topic.name: -one.window_bytes or None for one in stream_sinks(self._topology)}
+
+    @cached_property
+    def _rekeyed(self) -> set[str]:
+        return rekeyed_for_sinks(self._topology)
+
+    def _add_eras(self, topic: str, rows: list[OutRow]) -> None:
         if not self._erased.cuts or (writer := self._writers.get(topic)) is None:
             return
         # Behind one more change of keys, any record may turn out to belong to an erased key.
         later = self._topology.sub_topology_of(topic).writes
-        takes_all = writer.window_bytes or any(not one.node.carries_rows for one in later)
+        takes_all = (
+            writer.window_bytes
+            or writer.name in self._rekeyed
+            or any(not one.node.carries_rows for one in later)
+        )
         keys, era_of = self._erased.by_key, self._erased.era_of
         for at, row in enumerate(rows):
             if (takes_all or row[0] in keys) and (era := era_of(row[4])):

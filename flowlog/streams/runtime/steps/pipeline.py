@@ -75,7 +75,7 @@ class Pipeline:
         self.outputs = self.writer.outputs
         self.pool = runner
         self.old_records = OldRecords(around.erased, topology, sub_topology)
-        self.outputs.before_send = self.old_records.add_eras
+        self.outputs.before_send = self.old_records.before_send
         self.writer.failures.is_erased = self.old_records.is_old_failure
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
