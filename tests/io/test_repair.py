@@ -251,6 +251,28 @@ def test_the_checksum_in_the_target_decides_without_the_group(tmp_path):
         site.refusal("the cluster has lost")
 
 
+@thorough
+def test_a_target_without_checksums_needs_a_decision_once_its_group_has_expired():
+    with closing(Site(target := OwnSink(), "topic")) as site:
+        site.work([0])
+        backup = site.back_up()
+        site.work([1])
+        site.restore(backup)
+        site.send([2, 3])
+        site.cluster.group("shop.out-sink").offsets.clear()
+        for _ in range(2):
+            site.refusal("has lost its offsets")
+        target.rows.clear()
+        site.resync(is_emptied=True)
+        site.work([4])
+        site.stop()
+        site.cluster.group("shop.out-sink").offsets.clear()  # This time nothing was restored.
+        assert "out --accept-gap" in site.refusal("has lost its offsets")
+        site.resync(accepts_gap=True)
+        site.work([5])
+        assert target.values() == [0, 2, 3, 4, 5]
+
+
 @pytest.mark.parametrize(
     "damage", ["DELETE FROM out", pytest.param("DROP TABLE out", marks=thorough)]
 )

@@ -58,11 +58,13 @@ class SinkStart:
 
     problem: why it must not go on; "" if it may. The offset is then the nearest possible one.
     is_fork: the problem is that the target has records which the cluster has lost.
+    hint: for a problem that a restore of the target does not solve.
     """
 
     commit: SinkCommit
     problem: str = ""
     is_fork: bool = False
+    hint: str = ""
 
 
 def run_of(sink: DeclaredSink, topic_id: str, partitions: Sequence[int]) -> SinkRun:
@@ -152,15 +154,32 @@ def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
     if offset < held.start:
         problem = f"the target needs {where} from offset {offset}, but it starts at {held.start}"
         return SinkStart(replace(commit, offset=held.start), problem)
+    if commit.is_placeholder and _lacks_evidence(facts, offset):
+        problem = (
+            f"the target has {where} up to offset {offset}, but the group {sink.group} has lost its"
+            " offsets, so it is unknown whether the cluster still has the same records"
+        )
+        hint = (
+            "if the cluster was not restored since the sink's last write, nothing is missing: go on"
+            f" with flowlog sink resync FILE.py {sink.name} --accept-gap. Otherwise leave out"
+            " --accept-gap, to write the target anew"
+        )
+        return SinkStart(commit, problem, hint=hint)
+    commit = replace(commit, is_placeholder=False)
     is_claimed = commit.claimed is not None and commit.written_offset <= commit.claimed <= held.end
     if facts.keeps_positions and (not is_claimed or facts.has_claimed_record is False):
         commit = replace(commit, claimed=offset, checksum=0)
     return SinkStart(commit)
 
 
+def _lacks_evidence(facts: SinkPartition, offset: int) -> bool:
+    """Whether the sink would pass over records, although no checksum shows that the target has them."""
+    return facts.position is not None and offset > facts.held.start and not facts.has_target_record
+
+
 def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
     number, position, held = facts.number, facts.position, facts.held
-    last = facts.commit or SinkCommit(held.start)
+    last = facts.commit or SinkCommit(held.start, is_placeholder=True)
     moves = {one.generation: one for one in facts.moves if number in one.starts}
     if not facts.keeps_positions:
         if (generation := max(moves, default=0)) > last.generation:
@@ -174,7 +193,9 @@ def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
             offset = min(offset, last.offset)
         return replace(last, offset=offset, position=None, generation=max(moves, default=0))
     generation, offset = divmod(position, GENERATION_SIZE)
-    if facts.commit and generation > last.generation and generation in moves:
+    is_moved = generation > last.generation and generation in moves
+    # Without the group's offsets, a resync vouches only for the position that it has set.
+    if is_moved and (not last.is_placeholder or offset == moves[generation].starts[number]):
         claimed = max(last.claimed or 0, moves[generation].ends[number])
         last = SinkCommit(offset, claimed=min(claimed, held.end))
     elif position == last.position and offset < held.start <= last.offset:

@@ -33,6 +33,7 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
         is committed before the write, so a target beyond it has records that the cluster has lost.
     checksum: of the record before `claimed`; 0 if it is unknown.
     checkpoints: pairs of a time in seconds and an offset below which all was written by then.
+    is_placeholder: the group had no offset. This one only shows the lag, and says nothing of the target.
     """
 
     offset: int = 0
@@ -41,6 +42,7 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
     claimed: int | None = None
     checksum: int = 0
     checkpoints: tuple[tuple[int, int], ...] = ()
+    is_placeholder: bool = False
 
     def encode(self, topic_id: str) -> str:
         """The metadata. It ends with the topic's id, where earlier releases look for it."""

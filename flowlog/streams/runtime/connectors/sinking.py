@@ -107,7 +107,7 @@ class _SinkFeeder:
         self._committed = read_sink_commits(self._admin, self._sink, self._topic_id)
         new = [Partition(self._name, n) for n in self._partitions if n not in self._committed]
         for part, held in self._admin.offset_ranges(new).items() if new else ():
-            self._commits[part.number] = SinkCommit(held.start)
+            self._commits[part.number] = SinkCommit(held.start, is_placeholder=True)
         self._commit()  # So that lag shows.
         with (
             self._sink.sink.open(
@@ -355,4 +355,4 @@ def _misfit(sink: DeclaredSink, start: SinkStart) -> ConnectorError:
         remedy = f"write it anew: {command}. With --accept-gap the target keeps its rows"
     else:
         remedy = f"go on without these records: {command} --accept-gap"
-    return ConnectorError(start.problem, hint=f"{restore}, or {remedy}")
+    return ConnectorError(start.problem, hint=start.hint or f"{restore}, or {remedy}")
