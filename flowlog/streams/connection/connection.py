@@ -119,6 +119,7 @@ class Connection(ABC):
         on_error: Callable[[Exception], None],
         *,
         start: Start = "now",
+        check: Callable[[], None] = lambda: None,
     ) -> Follower:
         """Deliver committed records from a thread of its own. Returns once the start is pinned.
 
@@ -128,6 +129,7 @@ class Connection(ABC):
             on_batch: while it blocks, reading pauses; nothing is dropped.
             on_error: called at most once, as the last call. The causes: the connection closed, a
                 topic was deleted, retention removed unread records, or `on_batch` raised.
+            check: called after each poll, also an empty one. It may raise as `on_batch` does.
         """
         self.check_open()
         identities = {topic: self.identity(topic) for topic in topics}
@@ -138,7 +140,7 @@ class Connection(ABC):
         else:
             offsets = self.offsets(parts, start)
         cursor = self.open_cursor(offsets)
-        follower = Follower(cursor, offsets, identities, self.identity, on_batch, on_error)
+        follower = Follower(cursor, offsets, identities, self.identity, on_batch, on_error, check)
         with self._lock:
             self._followers = {one for one in self._followers if one.is_alive} | {follower}
             if self.closed.done():

@@ -59,7 +59,9 @@ class ChangeEvents:
             name = f"{crc32(f'{topic} {connection.identity(topic).topic_id}'.encode()):08x}"
             after = _resume_at(connection, topic, name, last_id) if last_id else None
             snapshot = after is None if last_id else snapshot
-            source = TableChanges(connection, node, snapshot=snapshot, after=after)
+            source = TableChanges(
+                connection, node, snapshot=snapshot, after=after, is_in_worker=True
+            )
             self._pipes.add(pipe := Pipe(connection, source))
         pipe.started.result()
         return _Events(connection, node, source, pipe, name).stream(has_snapshot=snapshot)

@@ -54,6 +54,10 @@ class Source(Protocol):
         """Where to read from; may block."""
         ...
 
+    def check(self) -> None:
+        """Called often, also while nothing arrives. It raises to end the feed."""
+        ...
+
     def take(self, batch: Batch) -> Chunk | None:
         """What the reader gets of a batch. The first one is empty, and has the start offsets."""
         ...
@@ -138,7 +142,7 @@ class Pipe:
         try:
             topics = [self._source.topic]
             self._follower = self._connection.follow(
-                topics, self._on_batch, self._fail, start=start
+                topics, self._on_batch, self._fail, start=start, check=self._source.check
             )
             self._put(self._source.take(Batch([], dict(self._follower.start))))
         finally:

@@ -80,6 +80,7 @@ class Follower:
         identity_now: Callable[[str], TopicIdentity],
         on_batch: Callable[[Batch], None],
         on_error: Callable[[Exception], None],
+        check: Callable[[], None],
     ) -> None:
         self.start: Mapping[Partition, int] = start
         """The first offset of each partition."""
@@ -88,6 +89,7 @@ class Follower:
         self._identity_now = identity_now
         self._on_batch = on_batch
         self._on_error = on_error
+        self._check = check
         self._is_stopping = False
         self._reason: Exception | None = None
         self._thread = threading.Thread(target=self._run, name="flowlog-follow", daemon=True)
@@ -119,6 +121,7 @@ class Follower:
                     self._check_topics()
                     if batch.offsets and not self._is_stopping:
                         self._on_batch(batch)
+                    self._check()
             except Exception as error:
                 self.stop(error)
             if self._reason is not None:

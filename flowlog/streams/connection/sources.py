@@ -22,6 +22,7 @@ from flowlog.streams.windows.kinds import SpanWindow
 from flowlog.streams.windows.stored import restored_key
 
 from .connection import Connection, Start
+from .feed_guard import FeedGuard
 from .feeds import Chunk
 from .following import Batch, Offsets
 from .records import Record
@@ -49,6 +50,9 @@ class TopicRecords:
 
     def start(self, connection: Connection) -> Start:
         return self._start
+
+    def check(self) -> None:
+        pass
 
     def take(self, batch: Batch) -> Chunk | None:
         return Chunk(batch.records, batch.offsets) if batch.records else None
@@ -92,8 +96,10 @@ class TableChanges:
         *,
         snapshot: bool,
         after: Offsets | None = None,
+        is_in_worker: bool = False,
     ) -> None:
-        """`after`: where an earlier feed has stopped."""
+        """`after`: where an earlier feed has stopped. A worker has its own checks of its code."""
+        self._guard = None if is_in_worker or connection.is_test else FeedGuard(connection, node)
         self.topic = connection.topology.changelog_of(node)
         self._node = node
         self._window = window_of(node)
@@ -104,8 +110,14 @@ class TableChanges:
         self._read: Offsets = {}
 
     def start(self, connection: Connection) -> Start:
+        if self._guard:
+            self._guard.check_start()
         self._ends = self._after or connection.offsets(connection.partitions([self.topic]), "now")
         return self._after or "now" if self._rows is None else "earliest"
+
+    def check(self) -> None:
+        if self._guard:
+            self._guard.check_version()
 
     def take(self, batch: Batch) -> Chunk | None:
         if batch.offsets.keys() - self._ends.keys() or any(map(self._is_new_split, batch.records)):
@@ -115,6 +127,8 @@ class TableChanges:
                 hint="start again with a snapshot, once the app runs",
             )
         records = [record for record in batch.records if self._is_row(record.key)]
+        if records and self._guard:
+            self._guard.check_types()
         if self._rows is None:
             return Chunk(records, batch.offsets)
         for record in records:

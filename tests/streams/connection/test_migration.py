@@ -7,7 +7,10 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
+from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.runtime.tasks import stored_rows
+from flowlog.streams.stored.versions import Versions
+from tests.streams.simulation.test_switches import refused
 from tests.streams.spending import Cents, Euros, amount, spending, to_cents
 
 
@@ -31,3 +34,33 @@ def test_caught_up_waits_for_a_migration_and_the_backfills(flowlog_broker, tmp_p
             assert (await spent.get("7"), await sizes.get(200)) == (Cents(200), 100)
 
     asyncio.run(asyncio.wait_for(program(), 90))
+
+
+@pytest.mark.thorough
+def test_a_feed_ends_rather_than_misread_rows_or_miss_a_switch(flowlog_broker, tmp_path):
+    def program(*types):
+        return spending(*types, prefix="feed-")
+
+    def work(*types):
+        app = program(*types)[0]
+        with app.running(flowlog_broker.bootstrap, state_dir=str(tmp_path), http=None) as client:
+            client.send(app.topics["feed-orders"], 2, key="a")
+            client.caught_up()
+
+    (old, euros), (new, cents) = program(Euros), program(Cents, to_cents)
+    work(Euros)
+    with old.connect(flowlog_broker.bootstrap) as one, new.connect(flowlog_broker.bootstrap) as two:
+        feed = one.changes(euros, snapshot=True, timeout="60s")
+        assert next(feed) == ("a", Euros(2))
+        with refused("STATE_TYPE_CHANGED", "have not finished"):
+            two.changes(cents, snapshot=True)
+        work(Cents, to_cents)
+        with refused("STATE_TYPE_CHANGED", "was migrated"):
+            next(feed)
+        with refused("STATE_TYPE_CHANGED", "was migrated"):
+            one.changes(euros)
+        feed = two.changes(cents, snapshot=True, timeout="60s")
+        assert next(feed) == ("a", Cents(400))
+        VersionLog(two._connection.admin, new.name).append(Versions(number=1, live=2))
+        with refused("APP_REPLACED"):
+            next(feed)

@@ -1,0 +1,107 @@
+"""Ends a table's feed whose program does not fit the app any more, or not yet."""
+
+from __future__ import annotations
+
+import logging
+import time
+from concurrent.futures import Future, wait
+from typing import Final
+
+from flowlog.base.background import in_background
+from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
+from flowlog.streams.control.control_log import LOOK_S, ControlLog
+from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.errors import StateError
+from flowlog.streams.stored.versions import Versions, role_of
+from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.names import definition_topic, name_and_version
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.row_paths import row_types, table_and_parents
+
+from .connection import Connection
+from .following import POLL_S
+
+log: Final = logging.getLogger("flowlog.streams.connection")
+
+
+class FeedGuard:
+    """One thread uses it at a time."""
+
+    def __init__(self, connection: Connection, table: StoreNode) -> None:
+        self._connection, self._table, self._types = connection, table, row_types(table)
+        admin, app = connection.admin, connection.topology.app
+        self._name, self._version = name_and_version(app)
+        self._definitions = ControlLog(
+            admin, definition_topic(app), Definition, refuses_hidden=True
+        )
+        self._versions = VersionLog(admin, self._name)
+        self._asking: Future[Versions] | None = None
+        self._next_ask_s = 0.0
+
+    def check_start(self) -> None:
+        """Raises StateError if the stored rows have a later type than the code, or an earlier one."""
+        self.check_types()
+        tables, topology = table_and_parents(self._table), self._connection.topology
+        wanted = {one.name: one.migrations[-1].id for one in tables if one.migrations}
+        if not (wanted and self._types):
+            return
+        positions = self._connection.admin.positions(topology.app)
+        known = {one.id: one for one in self._definitions.read().entries}
+        sources = topology.source_topics()
+        for last in (one for (topic, _), one in positions.items() if topic in sources):
+            used = last.definition
+            stores = (known.get(used, Definition()) if isinstance(used, str) else used).stores
+            for name in wanted.keys() & stores.keys() & set(last.stores):
+                if wanted[name] not in stores[name].retired or any(
+                    x.table == name for x in last.walks
+                ):
+                    raise StateError(
+                        f"the workers have not finished converting or passing on the rows of {name}",
+                        code="STATE_TYPE_CHANGED",
+                        hint="run them with this code, wait for app.caught_up(), and start the feed again",
+                    )
+
+    def check_types(self) -> None:
+        """Raises StateError if the rows that have arrived so far may be of a later type.
+
+        A worker records its definition before it migrates a row.
+        """
+        self._read_definitions()
+        for name, type_id in self._types:
+            stores = [one.stores[name] for one in self._definitions.entries if name in one.stores]
+            own = [one for one in stores if one.type_id == type_id]
+            retired = set(stores[-1].retired if stores else ())
+            if type_id in retired or (own and retired.difference(own[-1].retired)):
+                raise StateError(
+                    f"table {name} was migrated from the type that this code has",
+                    code="STATE_TYPE_CHANGED",
+                    hint="restart this program with the new code",
+                )
+
+    def check_version(self) -> None:
+        """Raises StateError soon after a switch, which leaves the changelog idle. It does not block."""
+        if self._asking is None:
+            if time.monotonic() >= self._next_ask_s:
+                self._asking = in_background(self._versions.refresh, "flowlog-feed-version")
+        elif self._asking.done():
+            asked, self._asking, self._next_ask_s = self._asking, None, time.monotonic() + LOOK_S
+            if asked.exception() is None and not self._versions.is_hidden:
+                role_of(self._name, self._version, asked.result())
+
+    def _read_definitions(self) -> None:
+        """Like the feed, it waits for a cluster that is away."""
+        while self._types:
+            try:
+                self._definitions.read()
+            except ClientError as error:
+                if error.code == NOT_ALLOWED:
+                    log.warning(
+                        "a feed of %s cannot notice a migration: %s", self._table.name, error
+                    )
+                    self._types = frozenset()
+                elif not is_transient(error):
+                    raise
+                wait([self._connection.closed], POLL_S)
+                self._connection.check_open()
+            else:
+                return
