@@ -10,6 +10,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import input_missing
 from flowlog.streams.topology.backfill import is_backfilled, targets_of
 from flowlog.streams.topology.history import history_topics
+from flowlog.streams.topology.names import types_topic
 from flowlog.streams.topology.nodes import Node, source_topics
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.routing import routable_inputs
@@ -28,6 +29,10 @@ def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> It
     """For a live version's backfills, and for the inputs that it reads from the start."""
     set_by_command = {part.topic for part in (*inventory.fresh, *inventory.foreign_offsets)}
     keyed, tables = keyed_inputs(topology), topology.table_topics()
+    # A reset deletes the definitions, and keeps the published types.
+    was_reset = (
+        types_topic(topology.app) in inventory.partition_counts and not inventory.definitions
+    )
     for sub_topology in topology.sub_topologies:
         for source in sub_topology.sources:
             if source.node.owner or (source.is_repartition and source.route is None):
@@ -41,7 +46,9 @@ def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> It
             is_unread = not last and topic not in set_by_command and admin.settings.reads_from_start
             is_read = is_unread or (last and any(one.has_store for one in new.values()))
             may_matter = topic in keyed or (topic in tables and source.route is not None)
-            if not (is_read and may_matter and (growth := find_growth(admin, topic))):
+            if not (is_read and may_matter):
+                continue
+            if not (growth := find_growth(admin, topic, may_search=was_reset or bool(last))):
                 continue
             if topic in keyed:
                 count = inventory.partition_counts[topic]
@@ -85,8 +92,8 @@ def split_keys(topic: str, partition_count: int, *, has_state: bool) -> StateErr
         else "repartition the app, which then brings each key's records together"
     )
     return StateError(
-        f"{topic} had fewer partitions when its first records were written: a key's old and new"
-        " records would go to different rows",
+        f"{topic} had fewer partitions when its first records were written, or its producers"
+        " place keys in several ways: a key's records would go to different rows",
         code="INPUT_GROWN",
         hint=f'{remedy}. If no key occurs again, add accept_grown_input=["{topic}"] to fl.App',
         try_command="" if has_state else command,

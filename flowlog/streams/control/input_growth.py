@@ -1,12 +1,14 @@
 """Finds out whether a topic had fewer partitions when its oldest records were written.
 
 Brokers do not record that, so it compares the keys of these records with the usual partitioners.
+Where that cannot decide, it searches the whole topic for a key that has two partitions.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
+from contextlib import closing
 from dataclasses import dataclass
 from math import lcm
 from typing import Final
@@ -23,6 +25,10 @@ SAMPLE_RECORDS: Final = 64
 SAMPLE_PARTITIONS: Final = 16
 CHANCE_MAX: Final = 1e-3
 """Keys that producers have placed in another way look like a growth less often than this."""
+TELLING_KEYS: Final = 16
+"""A growth moves at least half of the keys, so it would hardly leave so many in their place."""
+SEARCHED_KEYS: Final = 200_000
+"""A search remembers each partition's first keys, and so many in all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,16 +38,40 @@ class InputGrowth:
     may_lack_deletes: bool
 
 
-def find_growth(admin: Admin, topic: str) -> InputGrowth | None:
-    """None if the sample shows no growth."""
+def find_growth(admin: Admin, topic: str, *, may_search: bool = True) -> InputGrowth | None:
+    """None if it finds no growth. `may_search`: it may read the whole topic."""
     if (count := admin.partition_counts().get(topic, 0)) < 2:
         return None
     sample = first_records(admin, topic)
     places = {(key, number) for key, number, _ in sample if key}
-    if not shows_growth(places, count):
+    searches = may_search and bool(sample) and not _rules_out_growth(places, count)
+    if not (shows_growth(places, count) or (searches and _has_split_key(admin, topic))):
         return None
     age_ms = admin.clock.now_ms() - min(time_ms for _, _, time_ms in sample)
     return InputGrowth(age_ms >= deletes_kept_ms(admin, topic))
+
+
+def _rules_out_growth(places: Collection[tuple[bytes, int]], count: int) -> bool:
+    """Only partition 0 is sure to have existed from the start."""
+    return sum(number == 0 for _, number in places) >= TELLING_KEYS and _fit(places, count)
+
+
+def _fit(places: Collection[tuple[bytes, int]], count: int) -> bool:
+    return any(all(place(key, count) == n for key, n in places) for place in PARTITIONERS)
+
+
+def _has_split_key(admin: Admin, topic: str) -> bool:
+    """Each partition is read before the higher ones, to which a growth moves keys."""
+    ranges, places = stable_ranges(admin, admin.partitions([topic])), dict[bytes, int]()
+    for part in sorted(ranges):
+        limit = len(places) + SEARCHED_KEYS // len(ranges)
+        with closing(BoundedReader(admin, {part: ranges[part]}, on_deleted=skip_deleted)) as reader:
+            for key in filter(None, (one.key() for one in reader)):
+                if places.get(key, part.number) != part.number:
+                    return True
+                if len(places) < limit:
+                    places[key] = part.number
+    return False
 
 
 def first_records(admin: Admin, topic: str) -> list[tuple[bytes | None, int, int]]:
@@ -64,7 +94,7 @@ def first_records(admin: Admin, topic: str) -> list[tuple[bytes | None, int, int
 
 def shows_growth(places: Collection[tuple[bytes, int]], count: int) -> bool:
     """Whether these keys and their partitions fit a partitioner only with smaller counts."""
-    if any(all(place(key, count) == n for key, n in places) for place in PARTITIONERS):
+    if _fit(places, count):
         return False
     return any(_chance_of_fit(place, places, count) < CHANCE_MAX for place in PARTITIONERS)
 

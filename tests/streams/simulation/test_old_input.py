@@ -41,7 +41,10 @@ def test_only_a_growth_looks_like_one(place, old, new):
 
 @thorough
 @pytest.mark.parametrize("way", ["backfill", "rebuild", "reset"])
-def test_state_on_the_keys_of_a_grown_input_is_refused_until_the_hint_is_followed(way):
+@pytest.mark.parametrize("has_usual_partitioner", [True, False])
+def test_state_on_the_keys_of_a_grown_input_is_refused_until_the_hint_is_followed(
+    way, has_usual_partitioner
+):
     def change(later):
         if way == "rebuild":
             story.app = lists(later, version=2)
@@ -54,7 +57,7 @@ def test_state_on_the_keys_of_a_grown_input_is_refused_until_the_hint_is_followe
 
     with started(lists()) as story:
         story.grow(4)
-        story.send(4)
+        story.send(4, PARTITIONERS[0] if has_usual_partitioner else lambda key, count: 3)
         story.check(2)
         with refused("INPUT_GROWN"):
             change("own")
