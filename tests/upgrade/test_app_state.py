@@ -244,7 +244,7 @@ def test_workers_are_replaced_one_by_one(release, tmp_path):
             shop.sell(second)
             workers[place].stop()
             new = workers[place] = stack.enter_context(shop.worker(TREE, place))
-            new.wait_until(lambda new=new: "of them to be restored" in new.log)
+            new.wait_until(lambda new=new: "to be restored" in new.log)
             shop.sell(second + 5)
             shop.check(new)
         go_on(shop, workers["one"])

@@ -74,7 +74,7 @@ def test_both_releases_go_on_from_each_others_commits_and_a_changed_app_is_refus
             new.wait_until(clicks.commit_fields, {"df"})
             assert "windows changed from tumbling(1d)" in clicks.refusal(window="1h")
             with clicks.worker(SECOND, "two") as old:
-                old.wait_until(lambda: "of them to be restored" in old.log)
+                old.wait_until(lambda: "to be restored" in old.log)
                 clicks.count_in_new_topic(new)
                 new.stop()
                 clicks.count_in_new_topic(old)

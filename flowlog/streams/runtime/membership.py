@@ -6,6 +6,7 @@ import logging
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from flowlog.base.text_values import plural
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import CommitRefusedError, Committed, TopicPart
@@ -74,9 +75,9 @@ class Membership:
             self._note_start(task_id)
         running, restoring_count = self._tasks.running, len(self._tasks.restoring_jobs())
         log.info(
-            "%s: %d tasks, %d of them to be restored",
+            "%s: %s, %d to be restored",
             self._links.app,
-            len(running) + restoring_count,
+            plural(len(running) + restoring_count, "task"),
             restoring_count,
         )
         return [part for part in parts if self._tasks.task_id_of(*part) not in running]

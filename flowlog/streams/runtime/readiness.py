@@ -31,7 +31,9 @@ def unready_reason(session: Session) -> str | None:
     if tasks.has_incomplete:
         return "some tasks have only part of their partitions: do all workers run the same program?"
     if restoring := tasks.restoring_jobs():
-        return f"{len(restoring)} tasks are being restored"
+        return (
+            f"{len(restoring)} {'task is' if len(restoring) == 1 else 'tasks are'} being restored"
+        )
     if not all(task.is_loaded for task in list(tasks.running.values())):
         return "tables are being read from their topics"
     return None

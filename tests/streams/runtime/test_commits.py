@@ -25,7 +25,7 @@ def test_a_restored_task_commits_its_owner_before_it_works(start):
     run.assign(FIRST)
     run.write(FIRST, 2)
     run.session.loop.step()  # without the restorer
-    assert (run.unready_reason(), run.paused) == ("1 tasks are being restored", {FIRST})
+    assert (run.unready_reason(), run.paused) == ("1 task is being restored", {FIRST})
     assert run.committed == {}
     run.step()
     position = run.position(FIRST)
