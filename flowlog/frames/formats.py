@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import cache, lru_cache
 from typing import Any, Final, Literal, NamedTuple
@@ -19,7 +19,7 @@ from flowlog.registry.display import UNKNOWN_IDS_MAX, Decoder
 from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
 from flowlog.schema.annotations import describe
 from flowlog.schema.declarations import combined, for_columns
-from flowlog.schema.model import NULL, SCALAR_CLASSES, DataType
+from flowlog.schema.model import NULL, SCALAR_CLASSES, DataField, DataType
 from flowlog.streams.serdes import serde
 from flowlog.streams.serdes.published import UNDECLARED, PartType
 from flowlog.streams.serdes.windowed import session_serde, windowed_serde
@@ -83,6 +83,23 @@ def binary_decoder(published: str) -> Decode | None:
     return decode_window
 
 
+def _window_reading(split: Decode, declared: PartType) -> Reading:
+    """A window's bounds as times. There is no `end` if neither the key nor the declaration gives it."""
+    size_ms = declared.options.get("size_ms")
+    bounds = ("start", "end") if size_ms or declared.format.startswith("session") else ("start",)
+
+    def decode(data: bytes) -> dict[str, Any]:
+        window = split(data)
+        if size_ms:
+            window["end"] = window["start"] + size_ms
+        times = {name: datetime.fromtimestamp(window[name] / 1000, UTC) for name in bounds}
+        return {"key": window["key"], **{name: at.isoformat() for name, at in times.items()}}
+
+    fields = [one for one in declared.type.fields if one.name == "key"]
+    fields += (DataField(name, DataType("datetime", has_zone=True)) for name in bounds)
+    return Reading(declared.format, decode, replace(declared.type, fields=tuple(fields)))
+
+
 def table_key_reading(declared: PartType) -> Reading | None:
     """Like `Formats.key_reading`, for the text that a worker gives for a key."""
     decode = from_json if declared.format == "json" else _unquoted
@@ -143,7 +160,10 @@ class Formats:
         if asked in ("text", "bytes", "raw") or (asked == "msgpack" != form):
             return None
         if binary := binary_decoder(form):
-            return Reading(form, binary, described)
+            is_window = form.partition(":")[0] in _WINDOWS
+            return (
+                _window_reading(binary, declared) if is_window else Reading(form, binary, described)
+            )
         if form == "debezium" or asked == "debezium":
             described = described if form == asked and not described.items else NULL
             reading = Reading("debezium", self._debezium_keys(declared), described)

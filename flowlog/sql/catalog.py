@@ -167,6 +167,11 @@ class Catalog:
             self._watch.warnings[f"trimmed {name}"] = (
                 f"{name} is a repartition topic: its app deletes the records that it has processed"
             )
+        elif name.endswith("-changelog"):
+            self._watch.warnings[f"changelog {name}"] = (
+                f"{name} is a changelog: it has stored states, also earlier ones. For the current"
+                " rows, query its table as APP.TABLE; SHOW TABLES lists the tables"
+            )
         self.sources[MAIN, name] = opened[name]
 
     def _open_table(self, place: Place, table: Place) -> None:

@@ -190,6 +190,8 @@ def lengths(length: int, note: dict) -> int:
 @app.table(notes, window=fl.tumbling("1h"))
 def hourly(count: int, note: dict) -> int:
     return count + 1
+
+hourly.to("hours")
 """
 
 
@@ -215,6 +217,12 @@ def test_the_tables_of_an_app_can_be_joined_with_topics(
         text = """select n, l.value, hour(h._window_end) h from notes
             join "my-app".lengths l using (_key) join "my-app".hourly h using (_key) order by n"""
         assert ask("sql", "-o", "csv", text) == f"n,value,h\n-3,5,23\n{2**62},4,23\n,0,23\n"
+        text = 'select distinct hour(_key.start) s, hour(_key."end") e from hours'
+        wait_until(lambda: ask("sql", "-o", "csv", text) == "s,e\n22,23\n")
+        for table, total in ("lengths", 9), ("hourly", 3):
+            text = f'select sum(value) n from "my-app-{table}-changelog"'
+            wait_until(lambda text=text, total=total: run(*count[:-1], text)[1] == f"n\n{total}\n")
+            assert "query its table" in run(*count[:-1], text)[2]
         monkeypatch.delenv("FLOWLOG_HTTP_TOKEN")
         for name in '"my-app".lengths', "lengths":
             assert "needs a token" in run("sql", "-b", flowlog_broker.bootstrap, f"from {name}")[2]

@@ -339,7 +339,12 @@ def test_keys_have_their_declared_format_and_type(
     sent = [{"key": encode(one), "value": fl.int32.encode(-at)} for at, one in enumerate(keys)]
     send(producer_of(flowlog_broker), topic, sent)
     assert sql("select -value from $ order by _key") == list(map(str, range(len(keys))))
-    assert json.loads(ask("export", topic).splitlines()[-1])["_key"] == largest
+    exported = (
+        {"key": 10, "start": "1970-01-01T00:00:00.005000+00:00"}
+        if kind == Windowed[int]
+        else largest
+    )
+    assert json.loads(ask("export", topic).splitlines()[-1])["_key"] == exported
     shown = Decoder(None, DeclaredFormats(cluster)).document(
         ReceivedRecord(topic, 0, 0, 0, **sent[-1])
     )

@@ -61,6 +61,7 @@ from flowlog.streams.topology.nodes.stateful import set_ttl
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.kinds import (
+    CustomWindow,
     SessionWindow,
     SpanWindow,
     WindowKind,
@@ -619,11 +620,10 @@ def _window_key_serde(inner: Serde[Any], window: WindowKind | None) -> Serde[Any
     """The serde of the keys that a table emits."""
     if window is None:
         return inner
-    return (
-        session_serde(inner)
-        if isinstance(window, SessionWindow)
-        else windowed_serde(inner, window.end_of)
-    )
+    if isinstance(window, SessionWindow):
+        return session_serde(inner)
+    size_ms = None if isinstance(window, CustomWindow) else window.size_ms
+    return windowed_serde(inner, window.end_of, size_ms)
 
 
 def _state_type(function: Callable[..., Any], read: Function) -> Any:

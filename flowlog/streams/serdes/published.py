@@ -32,8 +32,9 @@ class PartType:
         names = serde.name.split(":")
         if isinstance(serde, Converted):
             return cls(names[0], serde.data_type(), serde.options or {})
-        has_window = serde.format in ("windowed", "session")
-        return cls(":".join(names[:2]) if has_window else serde.format, serde.data_type())
+        if serde.format in ("windowed", "session"):
+            return cls(":".join(names[:2]), serde.data_type(), serde.options or {})
+        return cls(serde.format, serde.data_type())
 
     def to_json(self) -> dict[str, Any]:
         return {"format": self.format, "options": dict(self.options), **type_to_json(self.type)}

@@ -23,9 +23,12 @@ _SPAN: Final = struct.Struct(">qq")
 
 
 def windowed_serde(
-    inner: Serde[Any], end_of: Callable[[int], int] | None = None
+    inner: Serde[Any], end_of: Callable[[int], int] | None = None, size_ms: int | None = None
 ) -> Serde[Windowed[Any]]:
-    """The serde of `Windowed[K]`; without `end_of`, a function of the start, `end` is None on reading."""
+    """The serde of `Windowed[K]`; without `end_of`, a function of the start, `end` is None on reading.
+
+    `size_ms`: that of all windows, for readers without the app's code.
+    """
     encode_key, decode_key = inner.encode, inner.decode
     pack, unpack_from = START.pack, START.unpack_from
 
@@ -40,7 +43,16 @@ def windowed_serde(
         return Windowed(decode_key(data[:-START_BYTES]), start_ms, end_ms)
 
     key_type = Windowed[inner.type]  # type: ignore[name-defined]  # made at run time
-    return Serde(f"windowed:{inner.name}", key_type, encode, decode, "windowed", is_immutable=True)
+    options = None if size_ms is None else {"size_ms": size_ms}
+    return Serde(
+        f"windowed:{inner.name}",
+        key_type,
+        encode,
+        decode,
+        "windowed",
+        is_immutable=True,
+        options=options,
+    )
 
 
 def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
