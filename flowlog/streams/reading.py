@@ -22,7 +22,9 @@ from flowlog.streams.queries.paging import Rows
 from flowlog.streams.queries.query import Page, Query, Row, key_query, key_range_query
 from flowlog.streams.queries.retention import incomplete_text
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.topology.nodes import StoreNode
+
+from .topology.connectors import DeclaredSink
+from .topology.nodes import StoreNode
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -203,7 +205,7 @@ class Reader(Generic[K, V]):
         return self._key_of(row.key), self.window(row)
 
 
-def encode_key(node: StoreNode, key: Any) -> bytes:
+def encode_key(node: StoreNode | DeclaredSink, key: Any) -> bytes:
     """Encode the key. Reject one of the wrong type, which would silently not be found."""
     serde = node.state_key_serde
     try:

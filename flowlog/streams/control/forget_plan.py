@@ -9,8 +9,6 @@ from typing import Final, Literal, NamedTuple
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
-from flowlog.streams.queries.texts import key_from_text
-from flowlog.streams.serdes.serde import plain_of
 from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology import key_lineage as lineage
@@ -19,8 +17,8 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
-EncodeKey = Callable[[StoreNode], bytes]
-"""Returns the key as a store has it. Raises ConfigError if the store has keys of another type."""
+EncodeKey = Callable[[StoreNode | DeclaredSink], bytes]
+"""Returns the key as a store or a sink has it. Raises ConfigError if their keys have another type."""
 
 _BY_TIME: Final = "; only records with a later timestamp count as new"
 
@@ -69,9 +67,7 @@ def plan_forget(
     for sink in (one for one in sinks if not (tables or one.window_bytes)):
         new = lineage.origins_of_sink(sink) - origins.keys() - spared
         try:
-            origins |= dict.fromkeys(
-                new, key_from_text(plain_of(sink.topic.key_serde_or_text), text)
-            )
+            origins |= dict.fromkeys(new, encode(sink))
         except ConfigError:
             spared |= new
     aggregates = [one for one in stores if one.replays and one.name in keys]

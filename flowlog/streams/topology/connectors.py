@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import TIMESTAMP_MAX_MS, refuse_timestamp
+from flowlog.streams.serdes.serde import Serde, plain_of
 from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
 
 from .nodes import Node, StoreNode
@@ -74,6 +75,11 @@ class DeclaredSink:
     def repeats_after_reset(self) -> bool:
         """Whether the app then writes the sink's results again."""
         return self.node is not None and not skips_old_events(self.node)
+
+    @property
+    def state_key_serde(self) -> Serde[Any]:
+        """How a store would encode its keys."""
+        return plain_of(self.topic.key_serde_or_text)
 
     @property
     def window_bytes(self) -> int:
