@@ -93,7 +93,7 @@ def test_a_reset_that_does_not_read_all_input_deletes_no_row_of_a_target(reason)
     assert latest(sink.rows) == before != {}
 
 
-def test_forget_takes_no_routed_topic_for_unused_and_a_streams_resync_names_the_erasure():
+def test_forget_takes_no_routed_topic_for_unused_and_a_streams_resync_has_no_gap():
     app = fl.App("shop", partitions=2)
     numbers = app.topic("in", key=str, value=int)
     numbers.count(name="counts")
@@ -106,8 +106,8 @@ def test_forget_takes_no_routed_topic_for_unused_and_a_streams_resync_names_the_
         assert "removed step" not in str(plan.steps)
         t.forget("a")
         with open_for_repair(admin, sink_named(topology, "copy")) as (_, facts):
-            [gap] = plan_repair(facts, is_emptied=True).gaps
-        assert "forgotten keys" in gap
+            assert not plan_repair(facts, is_emptied=True).gaps
+        assert ("skip", "sink", "copy") in [step[:3] for step in plan.steps]
 
 
 def plan_of(t, app):
