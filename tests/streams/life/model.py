@@ -281,6 +281,8 @@ class ShopModel:
             fate = found.get(number, LETTER if has_letter and LETTER in fates else ABSENT)
             if fate == ABSENT and result == "reminders" and not self._is_due(number):
                 continue
+            if fate == ABSENT and result in STREAM_SINKS and self._is_of_forgotten(number):
+                fates.add(ABSENT)  # A restored target does not get it again.
             if fate not in fates:
                 detail = (
                     f"{number} in {result} is {fate}, not {' or '.join(sorted(map(str, fates)))}"
