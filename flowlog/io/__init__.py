@@ -14,6 +14,9 @@ from flowlog.streams.connectors.protocols import BadRow as BadRow
 from flowlog.streams.connectors.protocols import BadRowError as BadRowError
 from flowlog.streams.connectors.protocols import Chunk as Chunk
 from flowlog.streams.connectors.protocols import ConnectorError as ConnectorError
+from flowlog.streams.connectors.protocols import Diagnosis as Diagnosis
+from flowlog.streams.connectors.protocols import MissedChangesError as MissedChangesError
+from flowlog.streams.connectors.protocols import OutsideResource as OutsideResource
 from flowlog.streams.connectors.protocols import RepairableWriter as RepairableWriter
 from flowlog.streams.connectors.protocols import RetryLaterError as RetryLaterError
 from flowlog.streams.connectors.protocols import Sink as Sink

@@ -6,7 +6,7 @@ only for a `ConnectorError`, and for the exceptions of a faulty program, such as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import (
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+Run_contra = TypeVar("Run_contra", contravariant=True)
 
 Guarantee = Literal["exactly_once", "at_least_once"]
 SNAPSHOT_POSITION: Final = "snapshot"
@@ -40,6 +41,13 @@ class ConnectorError(FlowlogError):
 
     def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(message, code="CONNECTOR_FAILED", hint=hint)
+
+
+class MissedChangesError(ConnectorError):
+    """From a source: the other system was restored or reconfigured, so changes may be missing.
+
+    The worker stops. If the source has a snapshot, the worker adds `flowlog source resync` to the hint.
+    """
 
 
 class BadRowError(Exception):
@@ -131,6 +139,11 @@ class SourceRun:
     wait: pauses for so many seconds, or less if the source has to end.
     serde: `decode` makes a value of the topic from bytes.
     serve: within `with run.serve(asgi_app):` that app gets the requests for `SourceInfo.http_path`.
+    is_resync: `flowlog source resync` has asked for a new snapshot. The positions were emptied, so
+        replace what an earlier run left in the other system. It stays true, also after a restart,
+        until the position "snapshot" is committed. The worker deletes the keys that the snapshot lacks.
+    report_held_bytes: call it now and then with the size of the log that the other system keeps for
+        this source, such as the WAL behind a replication slot. It sets a metric.
     """
 
     app: str
@@ -139,6 +152,8 @@ class SourceRun:
     wait: Callable[[float], object]
     serde: Serde[Any] = BYTES
     serve: Callable[[ASGIApp], AbstractContextManager[object]] = nullcontext
+    is_resync: bool = False
+    report_held_bytes: Callable[[int], object] = lambda size: None
 
 
 @runtime_checkable
@@ -286,4 +301,53 @@ class Sink(Protocol):
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
         """Connect, and create what is missing. Several workers may do so at once."""
+        ...
+
+
+# Optional for both. `run` is a `SourceRun` for a source, and a `SinkRun` for a sink.
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """The result of one check, for `flowlog doctor`.
+
+    message: a sentence that says what was found. It must hold no password.
+    hint: what to do about a warning or a failure.
+    """
+
+    status: Literal["ok", "warning", "failed"]
+    message: str
+    hint: str = ""
+
+
+@runtime_checkable
+class DiagnosedConnector(Protocol[Run_contra]):
+    """A source or sink that `flowlog doctor` can check."""
+
+    def diagnose(self, run: Run_contra) -> Iterable[Diagnosis]:
+        """Check the connection, the rights and the columns. An exception counts as a failed check.
+
+        Create nothing and take nothing over: a worker may be running the connector.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class OutsideResource:
+    """Something that a connector keeps in the other system for its own use, never the user's data.
+
+    description: such as 'the replication slot "shop_orders"'. It must hold no password.
+    remove: connects and removes it. It succeeds if the resource is gone already.
+    """
+
+    description: str
+    remove: Callable[[], object]
+
+
+@runtime_checkable
+class RemovableConnector(Protocol[Run_contra]):
+    """A source or sink that `flowlog source remove` or `flowlog sink remove` can clean up after."""
+
+    def resources(self, run: Run_contra) -> Sequence[OutsideResource]:
+        """List what exists now, in the order in which to remove it. Change nothing."""
         ...
