@@ -52,7 +52,11 @@ def _selection(function: Function) -> Function:
             help="Read this dead-letter topic instead of the app's.",
         ),
         click.option(
-            "--step", "steps", multiple=True, metavar="STEP", help="Only letters of this step."
+            "--step",
+            "steps",
+            multiple=True,
+            metavar="STEP",
+            help="Only letters of this step or sink.",
         ),
         click.argument("ids", nargs=-1, metavar="[ID]..."),
         click.argument("app"),
@@ -105,10 +109,10 @@ def show_command(shows_all: bool, **selection: Any) -> None:
 @_yes
 @_dry_run
 def replay_command(wait_s: float, yes: bool, dry_run: bool, **selection: Any) -> None:
-    """Give letters to the step that failed, once; asks for confirmation.
+    """Give letters to the step or sink that failed, once; asks for confirmation.
 
     Without ID or --step, all letters. The app's workers do the work, now or when they start. No other
-    step sees the record again. If it fails again it becomes a new letter.
+    step sees the record again. If it fails again it becomes a new letter; a sink's letter stays.
     """
 
     chosen = options.current()
@@ -119,7 +123,7 @@ def replay_command(wait_s: float, yes: bool, dry_run: bool, **selection: Any) ->
     wanted = [letter for letter in letters if not letter.obstacle]
     if wanted and not yes:
         confirm(store.app, f"this replays {plural(len(wanted), 'letter')} of {store.app}")
-    has_workers = bool(admin_of(chosen.cluster()).members(app))
+    has_workers = store.has_workers(app, letters)
     letters = store.replay(letters, wait_s if has_workers else 0.0)
     _print_outcomes(letters)
     if count := sum(letter.state == "waiting" for letter in letters):

@@ -20,8 +20,20 @@ from flowlog.streams.topology.names import dlq_topic, name_and_version
 PREFIX: Final = "__streams.errors."
 INPUT_HEADER: Final = PREFIX + "input"
 BACKFILL_ROLE: Final = "backfill "
+_POINTS_TO_ROW: Final = "the row was too large for the letter; a replay reads it from its origin"
 
 State = Literal["open", "waiting", "refused", "replayed", "dropped"]
+
+
+class SinkRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Together with a letter's origin, it names the record that a sink could not write.
+
+    generation: of the last resync that made the sink read the record, or 0.
+    """
+
+    topic_id: str
+    generation: int
+    checksum: int
 
 
 class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -35,11 +47,13 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     key, value, headers: UNSET where they are those of the letter.
     obstacle: why the letter cannot be replayed; "" if it can.
     id: the `ctx.id` of the call, unless the source record alone determines it.
-    outlives_reset: the record is from an event, and the step gets no replayed events.
+    outlives_reset: the step is a connector; or the record is from an event, and the step gets no
+        replayed events.
     may_owe_commands: it gets replayed events, which send no commands, and this one may lead to some.
     era: of a source record in a repartition topic; see `ErasedKeys`.
     counted: the stores that have the record already, through a rebuild.
     has_results: another version has written the record's results, so only stores lack it.
+    sink: the step is a sink, which replays the letter itself. The obstacle holds only for tasks.
     """
 
     app: str
@@ -58,6 +72,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     era: int = 0
     counted: tuple[str, ...] = ()
     has_results: bool = False
+    sink: SinkRecord | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +154,13 @@ class Letter:
     def obstacle(self) -> str:
         """Why no worker can ever replay it; "" if one may."""
         given = self.input
-        return "" if given is None else given.obstacle
+        return "" if given is None or given.sink else given.obstacle
+
+    @property
+    def sink_record(self) -> SinkRecord | None:
+        """None unless it is a letter that a sink can replay."""
+        given = self.input
+        return None if given is None else given.sink
 
     @property
     def is_settled(self) -> bool:
@@ -151,6 +172,9 @@ class Letter:
         """Its name in the log. The time tells it from a letter of a topic that was deleted."""
         if held := self.field("held"):  # Several processes may write it after a switch.
             return f"{self.field('switch')}-{held}"
+        if row := self.sink_record:  # A sink has no transaction, and may write its letter twice.
+            place = f"{self.field('partition')}-{self.field('offset')}"
+            return f"{self.step}-{row.topic_id}-{place}-{row.generation}-{row.checksum}"
         record = self.record
         return f"{record.topic}-{record.partition}-{record.offset}@{record.timestamp_ms}"
 
@@ -206,6 +230,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     request: of an outcome: the offset of its request.
     carried: the letter's input in the next version. Such an entry changes no state: it is a refusal
         of no request, which earlier releases ignore.
+    is_lost: of a request: a sink's target was restored to a time before the letter's replay.
     """
 
     state: State
@@ -214,6 +239,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     request: int = -1
     note: str = ""
     carried: StepInput | None = None
+    is_lost: bool = False
 
 
 class ReplayLog:
@@ -232,7 +258,8 @@ class ReplayLog:
             self._carried[name, entry.carried.app] = entry.carried
         before, _ = self._states.get(name, ("open", ""))
         if entry.state == "waiting":
-            if before not in ("open", "refused") or entry.record is None:
+            allowed = ("replayed",) if entry.is_lost else ("open", "refused")
+            if before not in allowed or entry.record is None:
                 return
             self.waiting[name] = offset, Letter(name, entry.record)
         elif entry.state == "refused":
@@ -252,7 +279,9 @@ class ReplayLog:
     def applied_to(self, letter: Letter) -> Letter:
         """The letter with its state."""
         state, note = self._states.get(letter.identity, ("open", ""))
-        return replace(letter, state=state, note=letter.obstacle if state == "open" else note)
+        if state == "open":
+            note = letter.obstacle or (letter.field("omitted") and _POINTS_TO_ROW)
+        return replace(letter, state=state, note=note)
 
 
 def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) -> list[Letter]:

@@ -64,7 +64,7 @@ def replay(context: Context, app: Name, ids: Ids) -> Change:
         raise FlowlogError(message, code="LETTER_NOT_REPLAYED")
 
     def apply() -> str:
-        wait_s = REPLAY_WAIT_S if admin_of(context.cluster).members(app) else 0.0
+        wait_s = REPLAY_WAIT_S if store.has_workers(app, letters) else 0.0
         return _outcome(store.replay(letters, wait_s))
 
     summary = (

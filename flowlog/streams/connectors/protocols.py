@@ -241,6 +241,7 @@ class SinkBatch:
 
     stored_offset: what the target should have for the partition before; None at the first write.
     next_offset: what it has afterwards. It needs 64 bits: each resync adds 10**13 to the offsets.
+        So does a replay of dead letters, whose batch has rows from before `stored_offset`.
     checksum: of the last record; see `RepairableWriter`.
     """
 

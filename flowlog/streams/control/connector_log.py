@@ -37,6 +37,13 @@ class SinkMoved(ConnectorEvent, frozen=True):
     forks: dict[int, int]
 
 
+class SinkReplay(SinkMoved, frozen=True):
+    """Reserves a generation for the write that replays these dead letters. No offset moves."""
+
+    partition: int
+    letters: tuple[str, ...]
+
+
 class ResultsRepeated(ConnectorEvent, frozen=True):
     """A reset has the app write its results again. `is_whole`: from all input that it ever had."""
 
@@ -48,7 +55,7 @@ class HistoryEnded(ConnectorEvent, frozen=True):
 
 
 E = TypeVar("E", bound=ConnectorEvent)
-_EVENTS: Any = SinkMoved | ResultsRepeated | HistoryEnded
+_EVENTS: Any = SinkMoved | SinkReplay | ResultsRepeated | HistoryEnded
 
 
 class ConnectorLog(ControlLog[ConnectorEvent]):

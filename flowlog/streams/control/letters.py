@@ -19,6 +19,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.connectors import sink_group
 from flowlog.streams.topology.names import dlq_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
@@ -57,9 +58,17 @@ class AppLetters:
         return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
 
     def of_version(self, app: str) -> list[Letter]:
-        """All letters that a version has written or taken over, with their inputs in that version."""
+        """All letters that a version has written or taken over, with their inputs in that version.
+
+        A sink's letters belong to no version.
+        """
         found = [self._log.replays.as_seen_by(app, one) for one in self.read(waits=True)]
-        return [one for one in found if (one.app or self.app) == app]
+        return [one for one in found if (one.app or self.app) == app and not one.sink_record]
+
+    def has_workers(self, app: str, letters: Iterable[Letter]) -> bool:
+        """Whether a worker runs that would replay one of the letters. `app`: the application id."""
+        sinks = {sink_group(self.app, one.step) for one in letters if one.sink_record}
+        return any(self._admin.members(group) for group in (app, *sorted(sinks)))
 
     def carry(self, inputs: Mapping[str, StepInput]) -> None:
         """Give letters, by their identities, their inputs in the next version."""
@@ -128,6 +137,8 @@ def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, w
     }
 
     def is_erased(letter: Letter) -> bool:
+        if letter.sink_record and letter.value is None and not letter.field("omitted"):
+            return False  # The target still needs this delete.
         given, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
         key = letter.key if given is None or given.key is UNSET else given.key
         step = steps.get((letter.step, given.role)) if given else None

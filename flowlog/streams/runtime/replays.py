@@ -84,7 +84,10 @@ class Replays:
             served, waiting = self._served_ticket, list(self._log.replays.waiting.items())
         end_s = clock.monotonic_s() + WORK_S
         deferred = {one.record for one in self._links.guard.versions.deferred}
+        sinks = {one.name for one in self._links.topics.topology.connectors if one.kind == "sink"}
         for name, (request, asked) in waiting:
+            if asked.step in sinks and asked.sink_record:
+                continue  # See `SinkReplays`.
             letter = self._log.replays.as_seen_by(self._links.app, asked)
             if deferred and record_of(letter) in deferred:
                 continue  # The next version has left the record out, and replays it after the switch.

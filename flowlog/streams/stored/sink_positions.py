@@ -1,7 +1,7 @@
 """How far a sink has come, as its target and its consumer group store it.
 
 A target stores one number for each partition, its *position*: an offset of the sink's topic, plus
-`GENERATION_SIZE` for each resync. So a position never goes back, even when the offset does.
+`GENERATION_SIZE` for each resync or replay. So a position never goes back, even when the offset does.
 See docs/decisions/0117-sink-positions.md.
 """
 
@@ -33,6 +33,7 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
         is committed before the write, so a target beyond it has records that the cluster has lost.
     checksum: of the record before `claimed`; 0 if it is unknown.
     checkpoints: pairs of a time in seconds and an offset below which all was written by then.
+    letters_end: no record from this offset on has a dead letter. It is committed before the letter.
     """
 
     offset: int = 0
@@ -41,6 +42,7 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
     claimed: int | None = None
     checksum: int = 0
     checkpoints: tuple[tuple[int, int], ...] = ()
+    letters_end: int = 0
 
     def encode(self, topic_id: str) -> str:
         """The metadata. It ends with the topic's id, where earlier releases look for it."""

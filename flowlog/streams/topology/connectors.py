@@ -81,7 +81,7 @@ class DeclaredSink:
     @property
     def group(self) -> str:
         """Its consumer group, which shares out the partitions and shows the lag."""
-        return f"{self.app}.{self.name}-sink"
+        return sink_group(self.app, self.name)
 
     def time_of(self, value: Any, written_ms: int) -> int:
         """A record's time: that of its topic's `ts=`, if it has one and the record is no delete.
@@ -103,6 +103,11 @@ DeclaredConnector = DeclaredSource | DeclaredSink
 def sink_topic(app: str, name: str) -> str:
     """The name of a sink's own topic."""
     return f"{app}-{name}-sink"
+
+
+def sink_group(app: str, name: str) -> str:
+    """The name of a sink's consumer group."""
+    return f"{app}.{name}-sink"
 
 
 def is_connector_group(group: str) -> bool:

@@ -22,10 +22,11 @@ from flowlog.streams.connectors.protocols import (
     BadRow,
     BadRowError,
     ConnectorError,
+    RepairableWriter,
     SinkBatch,
     SinkRow,
 )
-from flowlog.streams.control.connector_log import ConnectorLog
+from flowlog.streams.control.connector_log import ConnectorLog, SinkReplay
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.sink_starts import (
     SinkStart,
@@ -38,10 +39,11 @@ from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled, Work
 from flowlog.streams.stored.sink_positions import SinkCommit, checksum_of, position_of
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
+from flowlog.streams.topology.sink_rows import SupersededRowError
 
-from .bad_rows import NOT_THE_ROW, set_aside
-from .table_rows import TableRowGuard
+from .bad_rows import set_aside
+from .sink_decoding import SinkRowDecoder
+from .sink_replays import SinkReplays
 from .turn import POLL_S, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
@@ -83,14 +85,16 @@ class _SinkFeeder:
         self._turn, self._admin = turn, turn.admin
         self._member, self._partitions = turn.seat.member, turn.seat.partitions
         self._output = output
-        self._decode_migrated = sink_decoder(sink.table)
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
-        self._guard = sink.table and TableRowGuard(turn.admin, sink, sink.table, self._topic_id)
+        self._decoder = SinkRowDecoder(turn.admin, sink, self._topic_id)
         self._commits: dict[int, SinkCommit] = {}
         """Where each partition stands."""
         self._committed: dict[int, SinkCommit] = {}
         """What the group has accepted of that."""
         self._events = ConnectorLog(turn.admin, sink.app)
+        self._replays = SinkReplays(
+            sink, turn, self._topic_id, self._events, self._commits, self._store_replayed
+        )
         self._move_count = 0
         self._keeps_offsets = False
         self._status = status
@@ -113,6 +117,7 @@ class _SinkFeeder:
             ) as self._writer,
             closing(self._open_reader()) as reader,
             closing(self._events),
+            closing(self._replays),
         ):
             try:
                 yield from self._write_until_over(reader)
@@ -124,7 +129,7 @@ class _SinkFeeder:
         """Raises ConnectorError if the target does not fit the topic."""
         sink, problems = self._sink, []
         self._events.read()  # Before the survey, so that no later resync goes unnoticed.
-        self._move_count = len(self._events.moves_of(sink.name, self._name, self._topic_id))
+        self._move_count = self._resync_count()
         for facts in survey_sink(self._admin, sink, self._writer, self._topic_id, self._partitions):
             start, self._keeps_offsets = start_of(sink, facts), facts.keeps_positions
             if not start.problem:
@@ -137,6 +142,7 @@ class _SinkFeeder:
         self._commit()
         if problems:
             raise _misfit(sink, problems[0])
+        self._replays.start(keeps_offsets=self._keeps_offsets)
         starts = {Partition(self._name, n): one.offset for n, one in self._commits.items()}
         ranges = {part: OffsetRange(offset, NO_END) for part, offset in starts.items()}
         return BoundedReader(self._admin, ranges, patience_s=inf)
@@ -169,6 +175,9 @@ class _SinkFeeder:
                     self._write(partition, self._waiting.pop(partition).messages)
             self._note_ends()
             self._commit()
+            yield from self._replays.run()
+            if turn.is_revoked:
+                return
             if now_s > check_s:
                 check_s = now_s + CHECK_S
                 if self._is_restored():
@@ -181,8 +190,11 @@ class _SinkFeeder:
     def _is_moved(self) -> bool:
         """Whether there was a resync since the sink was opened."""
         self._events.poll()
+        return self._resync_count() != self._move_count
+
+    def _resync_count(self) -> int:
         moves = self._events.moves_of(self._sink.name, self._name, self._topic_id)
-        return len(moves) != self._move_count
+        return sum(not isinstance(one, SinkReplay) for one in moves)
 
     def _is_restored(self) -> bool:
         """Whether the target has other positions. A write notices that too, but may never come."""
@@ -211,41 +223,23 @@ class _SinkFeeder:
 
     def _write(self, partition: int, messages: Sequence[Any]) -> None:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
-        topic, limit = self._sink.topic, self._sink.info.batch_records
-        decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
-        migrate, guard = self._decode_migrated, self._guard
-        if guard and messages:
-            guard.check_type(messages[-1])
-        is_erased = guard.is_erased if guard and guard.erased else None
-        has_ts = topic.timestamp_of is not None
-        rows: list[SinkRow] = []
-        begin, base = 0, position_of(self._commits[partition].generation, 0)
-        for at, message in enumerate(messages):
-            key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
-            if is_erased and is_erased(message):
-                value = None
-            try:
-                key = None if key is None else decode_key(key)
-                if value is not None:
-                    value = migrate(value, message.headers() or ()) if migrate else decode(value)
-                if has_ts:
-                    time_ms = self._sink.time_of(value, time_ms)
-            except NOT_THE_ROW:
-                raise
-            except Exception as error:  # A serde or `ts=` may raise anything on invalid input.
-                self._write_rows(partition, rows, messages[begin:at])
-                if self._sink.table is not None and message.value() is None:
-                    self._pass_old_delete(partition, message)
+        wanted, limit = (
+            self._replays.without_letters(partition, messages),
+            self._sink.info.batch_records,
+        )
+        at, base = 0, position_of(self._commits[partition].generation, 0)
+        while batch := wanted[at : at + limit]:
+            rows, error = self._decoder.decode(batch, base)
+            self._write_rows(partition, rows, batch[: len(rows)])
+            at += len(rows)
+            if error is not None:
+                if self._sink.table is not None and wanted[at].value() is None:
+                    self._pass_old_delete(partition, wanted[at])
                 else:
-                    self._set_aside(partition, message, error)
-                rows, begin = [], at + 1
-                continue
-            headers = () if migrate else message.headers() or ()
-            rows.append(SinkRow(key, value, time_ms, base + message.offset(), headers))
-            if len(rows) >= limit:
-                self._write_rows(partition, rows, messages[begin : at + 1])
-                rows, begin = [], at + 1
-        self._write_rows(partition, rows, messages[begin:])
+                    self._set_aside(partition, wanted[at], error)
+                at += 1
+        if messages and self._commits[partition].offset <= messages[-1].offset():
+            self._store(partition, [], messages[-1])
 
     def _write_rows(self, partition: int, rows: list[SinkRow], messages: Sequence[Any]) -> None:
         """Halve a refused batch until the row is found."""
@@ -279,22 +273,50 @@ class _SinkFeeder:
         place = f"{self._sink.topic.name}-{partition}@{message.offset()}"
         if message.key() is not None:
             place += f", key {message.key().decode(errors='replace')[:100]!r}"
-        set_aside(self._sink, BadRow(error, place), self._output, message)
-        if not isinstance(self._sink.on_error, Dlq):
-            self._status.skipped += 1
-        elif self._output.commit([], self._member, self._turn.stop.is_set):
+        if isinstance(self._sink.on_error, Dlq):
+            self._send_letter(partition, BadRow(error, place), message)
             self._status.dead_letters += 1
         else:
-            raise CommitRefusedError("no broker responds")
+            set_aside(self._sink, BadRow(error, place), self._output, message)
+            self._status.skipped += 1
         self._store(partition, [], message)
+
+    def _send_letter(self, partition: int, bad: BadRow, message: Any) -> None:
+        end = max(self._commits[partition].letters_end, message.offset() + 1)
+        self._update(partition, letters_end=end)
+        if not self._commit():
+            raise CommitRefusedError("the sink's group does not take its offsets")
+        for is_last_try in False, True:
+            try:
+                set_aside(self._sink, bad, self._output, message, self._replays.record_of(message))
+                if self._output.commit([], self._member, self._turn.stop.is_set):
+                    return
+                raise CommitRefusedError("no broker responds")
+            except CommitRefusedError:
+                if is_last_try or not self._output.has_met_limit:
+                    raise
+                self._output.roll_back()  # Now the sender knows how large a letter may be.
 
     def _store(self, partition: int, rows: list[SinkRow], last_message: Any) -> None:
         before, offset = self._commits[partition], last_message.offset() + 1
         position = position_of(before.generation, offset)
         checksum = checksum_of(last_message)
-        self._writer.write(SinkBatch(partition, rows, before.position, position, checksum))
+        self._write_batch(SinkBatch(partition, rows, before.position, position, checksum))
         self._update(partition, offset=offset, position=position)
-        self._status.records += len(rows)
+
+    def _store_replayed(self, partition: int, rows: list[SinkRow], generation: int) -> None:
+        """The target keeps its offset and its checksum."""
+        before, writer = self._commits[partition], self._writer
+        position = position_of(generation, before.written_offset)
+        checksums = writer.stored_checksums() if isinstance(writer, RepairableWriter) else {}
+        self._write_batch(
+            SinkBatch(partition, rows, before.position, position, checksums.get(partition, 0))
+        )
+        self._update(partition, generation=generation, position=position)
+
+    def _write_batch(self, batch: SinkBatch) -> None:
+        self._writer.write(batch)
+        self._status.records += len(batch.rows)
         self._status.state, self._status.error = "running", ""
 
     def _update(self, partition: int, **changes: int) -> None:
@@ -331,7 +353,7 @@ class _SinkFeeder:
     def _trim(self) -> None:
         """Delete what was written longer ago than `keep`. If that fails, the next call does it."""
         now_s, keep_s = self._turn.clock.now_ms() // 1000, self._sink.keep_ms / 1000
-        self._commits = {n: x.with_checkpoint(now_s, keep_s) for n, x in self._commits.items()}
+        self._commits |= {n: x.with_checkpoint(now_s, keep_s) for n, x in self._commits.items()}
         before = {
             Partition(self._name, number): offset
             for number, one in self._commits.items()

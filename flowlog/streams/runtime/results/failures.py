@@ -2,7 +2,7 @@
 
 Dead letters carry the source record's key and value, its headers, and the headers of KIP-1034:
 `__streams.errors.exception`, `.message`, `.stacktrace`, `.topic`, `.partition`, `.offset`; and
-`.step`, `.timestamp` and `.input` (a `StepInput`), which are ours.
+`.step`, `.timestamp` and `.input` (a `StepInput`), which are ours. `small_letters` adds `.omitted`.
 
 A table's update, a closed window or a timer has no source record. Its dead letter has the key and
 the value that failed, and no topic, partition or offset.
@@ -195,7 +195,7 @@ def dead_letter(
         key, value, timestamp_ms, headers = row[0], _encoded(row[1], serde), row[2], []
     else:
         key, value, timestamp_ms = message.key(), message.value(), message.timestamp()[1]
-        headers = list(message.headers() or [])
+        headers = [one for one in message.headers() or () if one[0] != PREFIX + "omitted"]
         fields["topic"] = message.topic()
         fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
     fields["timestamp"] = str(timestamp_ms)

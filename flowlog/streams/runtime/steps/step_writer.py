@@ -18,6 +18,7 @@ from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
 from flowlog.streams.runtime.results.outputs import Outputs, SentBy
+from flowlog.streams.runtime.results.small_letters import smaller_letter
 from flowlog.streams.runtime.results.step_inputs import HAS_EFFECTS, StepInputs
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given, Segment
@@ -147,13 +148,16 @@ class StepWriter:
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
         error, (key, value, timestamp_ms, _, origin) = refused
+        is_letter = topic in self._topology.dead_letter_topics
+        if is_letter and (smaller := smaller_letter(refused)):
+            self.outputs.append_to(topic)(smaller)
+            return
         step: Node | None
         if isinstance(origin, SentBy):
             step, message = origin
         else:  # A row does not say which step wrote it.
             step, message = self.failures.strictest(self._writers_of(topic)), origin
         row = key, None if isinstance(error, RecordTooLargeError) else value, timestamp_ms
-        is_letter = topic in self._topology.dead_letter_topics
         self.failures.handle(error, step, message, None if is_letter else row)
 
     def _writers_of(self, topic: str) -> Iterator[Node]:

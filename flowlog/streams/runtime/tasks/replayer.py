@@ -163,6 +163,8 @@ class Replayer:
         given, place = letter.input, place_of(letter, self._topology, self._counts)
         if letter.obstacle:
             raise _ObstacleError(letter.obstacle)
+        if letter.sink_record:
+            raise _ObstacleError(f"the app no longer has the sink {letter.step}")
         if place is None:
             raise _ObstacleError("it does not name its source record or its task")
         sources = self._sub_topology.sources

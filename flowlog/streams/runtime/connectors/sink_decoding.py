@@ -1,0 +1,53 @@
+"""Makes a sink's rows from the messages of its topic."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from flowlog.streams.connectors.protocols import SinkRow
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.sink_rows import sink_decoder
+
+from .bad_rows import NOT_THE_ROW
+from .table_rows import TableRowGuard
+
+
+class SinkRowDecoder:
+    """The row of a key that was erased before the decoder was made becomes a delete."""
+
+    def __init__(self, admin: Admin, sink: DeclaredSink, topic_id: str) -> None:
+        self._sink = sink
+        self._decode_migrated = sink_decoder(sink.table)
+        self._guard = sink.table and TableRowGuard(admin, sink, sink.table, topic_id)
+
+    def decode(self, messages: Sequence[Any], base: int) -> tuple[list[SinkRow], Exception | None]:
+        """The rows before the first message that cannot be decoded, and that message's error.
+
+        `base` is added to the offsets.
+        """
+        topic, migrate, guard = self._sink.topic, self._decode_migrated, self._guard
+        decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
+        if guard and messages:
+            guard.check_type(messages[-1])
+        is_erased = guard.is_erased if guard and guard.erased else None
+        has_ts = topic.timestamp_of is not None
+        rows: list[SinkRow] = []
+        for message in messages:
+            key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
+            if is_erased and is_erased(message):
+                value = None
+            try:
+                key = None if key is None else decode_key(key)
+                if value is not None:
+                    value = migrate(value, message.headers() or ()) if migrate else decode(value)
+                if has_ts:
+                    time_ms = self._sink.time_of(value, time_ms)
+            except NOT_THE_ROW:
+                raise
+            except Exception as error:  # A serde or `ts=` may raise anything on invalid input.
+                return rows, error
+            headers = () if migrate else message.headers() or ()
+            rows.append(SinkRow(key, value, time_ms, base + message.offset(), headers))
+        return rows, None

@@ -1,0 +1,309 @@
+"""Replays the dead letters of a sink, between its batches. See docs/decisions/0130-sink-replays.md.
+
+    1. The connector log reserves a new generation for some letters.
+    2. One write stores their rows, and moves the target's position to that generation.
+    3. The replay log gets the outcomes.
+
+So after a kill, or a restore of the target, the target's generation tells whether it has the rows.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from typing import Any, Final, NamedTuple
+
+from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.topics import ids_differ
+from flowlog.streams.connectors.protocols import BadRowError, SinkRow
+from flowlog.streams.control.connector_log import ConnectorLog, ResultsRepeated, SinkReplay
+from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.logs import LetterLog
+from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, SinkRecord, State
+from flowlog.streams.on_error import Dlq
+from flowlog.streams.ports import Work
+from flowlog.streams.stored.sink_positions import SinkCommit, checksum_of, position_of
+from flowlog.streams.topology.connectors import DeclaredSink
+
+from .bad_rows import reason_of
+from .sink_decoding import SinkRowDecoder
+from .turn import Turn
+
+log: Final = logging.getLogger("flowlog.streams.connectors")
+
+BATCH_LETTERS: Final = 500
+FETCHED_BYTES_MAX: Final = 32 << 20
+
+
+class _Request(NamedTuple):
+    """`number`: its offset in the replay log."""
+
+    number: int
+    letter: Letter
+    record: SinkRecord
+    message: Any
+
+
+class SinkReplays:
+    """For one run of a sink."""
+
+    def __init__(
+        self,
+        sink: DeclaredSink,
+        turn: Turn,
+        topic_id: str,
+        events: ConnectorLog,
+        commits: Mapping[int, SinkCommit],
+        write: Callable[[int, list[SinkRow], int], None],
+    ) -> None:
+        """`commits` follows the sink's progress. `write` takes a partition, rows and a generation."""
+        self._sink, self._topic, self._topic_id = sink, sink.topic.name, topic_id
+        self._turn, self._admin = turn, turn.admin
+        self._events, self._commits, self._write = events, commits, write
+        self._log = LetterLog(turn.admin, sink.app)
+        self._keeps_offsets = self._is_denied = False
+        self._ahead = defaultdict[int, dict[int, SinkRecord]](dict)
+        """By partition and offset, the records with open letters that the sink reads again."""
+        self._outcomes: list[Entry] = []
+        self._idle_at = 0
+        """Up to this offset, the replay log has no request for this run."""
+
+    def close(self) -> None:
+        self._log.close()
+
+    def start(self, *, keeps_offsets: bool) -> None:
+        """Ask again for the replays that a restored target has lost, and find the letters ahead."""
+        self._keeps_offsets, commits = keeps_offsets, self._commits
+        last = {name: one for one in self._reservations() for name in one.letters}
+        lost = {
+            name for name, one in last.items() if one.generation > commits[one.partition].generation
+        }
+        if not lost and all(one.offset >= one.letters_end for one in commits.values()):
+            return
+        for letter in self._read_letters():
+            if (own := self._request(-1, letter)) is None:
+                continue
+            if letter.state == "replayed" and letter.identity in lost:
+                self._log.append(Entry("waiting", letter.identity, letter.record, is_lost=True))
+            elif letter.is_settled:
+                continue
+            if not self._has_passed(own):
+                self._ahead[own.message.partition()][own.message.offset()] = own.record
+
+    def _read_letters(self) -> list[Letter]:
+        policy = self._sink.on_error
+        topics = [policy.topic] if isinstance(policy, Dlq) and policy.topic else []
+        letters = []
+        with self._unless_denied():
+            letters = AppLetters(self._admin, self._sink.app, None, topics).read(waits=True)
+        return letters
+
+    @contextmanager
+    def _unless_denied(self) -> Iterator[None]:
+        """A worker whose ACLs only let it write letters goes on, and replays none."""
+        try:
+            yield
+        except ClientError as error:
+            if error.code != NOT_ALLOWED:
+                raise
+            log.warning("sink %s cannot replay dead letters: %s", self._sink.name, error)
+            self._is_denied = True
+
+    def record_of(self, message: Any) -> SinkRecord:
+        """What the message's dead letter stores."""
+        return SinkRecord(self._topic_id, self._last_resync(message), checksum_of(message))
+
+    def without_letters(self, partition: int, messages: Sequence[Any]) -> Sequence[Any]:
+        """Leave out the messages that have open letters. A replay would write them a second time."""
+        if not (ahead := self._ahead.get(partition)):
+            return messages
+        return [
+            one
+            for one in messages
+            if one.offset() not in ahead or ahead.pop(one.offset()) != self.record_of(one)
+        ]
+
+    def run(self) -> Work:
+        """Answer the requests that wait for this worker's partitions."""
+        if self._is_denied:
+            return
+        with self._unless_denied():
+            self._log.poll()
+        if self._log.next_offset == self._idle_at or not any(
+            map(self._has_passed, self._waiting())
+        ):
+            return
+        end = self._admin.end_offsets([self._log.part])[self._log.part]
+        if self._log.read().next_offset < end:  # An open transaction may hide an outcome.
+            return
+        self._events.read()
+        by_partition = defaultdict[int, list[_Request]](list)
+        for one in filter(self._has_passed, self._waiting()):
+            by_partition[one.message.partition()].append(one)
+        for partition, requests in by_partition.items():
+            yield from self._replay(Partition(self._topic, partition), requests)
+
+    def _waiting(self) -> list[_Request]:
+        found = [own for one in self._log.replays.waiting.values() if (own := self._request(*one))]
+        if not found:
+            self._idle_at = self._log.next_offset
+        return sorted(found, key=lambda one: one.message.offset())
+
+    def _request(self, number: int, letter: Letter) -> _Request | None:
+        """None unless the letter is of this sink, and of one of this worker's partitions."""
+        if letter.step != self._sink.name:
+            return None
+        record, origin = letter.sink_record, letter.origin
+        if record is None or origin is None or origin[1] not in self._commits:
+            return None
+        return _Request(number, letter, record, LetterMessage(letter, origin))
+
+    def _has_passed(self, request: _Request) -> bool:
+        is_behind: bool = (
+            request.message.offset() < self._commits[request.message.partition()].offset
+        )
+        return is_behind or ids_differ(request.record.topic_id, self._topic_id)
+
+    def _replay(self, part: Partition, requests: list[_Request]) -> Work:
+        requests = self._with_records(part, self._still_owed(part, requests))
+        if self._sink.is_table and requests:
+            last_offsets = {one.message.key(): one.message.offset() for one in requests}
+            yield from self._find_last_offsets(part, last_offsets)
+            for one in requests:
+                if one.message.offset() < last_offsets[one.message.key()]:
+                    self._answer(one, "dropped", "the table has since changed or deleted this row")
+            requests = [x for x in requests if x.message.offset() == last_offsets[x.message.key()]]
+        decoder, pairs = SinkRowDecoder(self._admin, self._sink, self._topic_id), []
+        for one in requests:
+            rows, error = decoder.decode([one.message], 0)
+            if error is None:
+                pairs.append((one, rows[0]))
+            else:
+                self._answer(one, "refused", f"it failed again: {reason_of(error)}")
+        self._send_outcomes()
+        # A target without offsets may name a batch by its first and last row, so it must have no holes.
+        size = min(BATCH_LETTERS, self._sink.info.batch_records) if self._keeps_offsets else 1
+        for at in range(0, len(pairs), size):
+            yield from self._write_rows(part.number, pairs[at : at + size])
+
+    def _still_owed(self, part: Partition, requests: list[_Request]) -> list[_Request]:
+        """Answer the requests whose rows need not or must not be written, and return the others."""
+        sink, now, owed = self._sink, (part.number, self._commits[part.number].generation), []
+        written = next(
+            (x.letters for x in self._reservations() if (x.partition, x.generation) == now), ()
+        )
+        resets = self._events.find(ResultsRepeated, self._topic, self._topic_id)
+        reset_end = max((x.ends.get(part.number, 0) for x in resets if x.is_whole), default=0)
+        first_offset = self._admin.offset_ranges([part])[part].start
+        for one in requests:
+            offset = one.message.offset()
+            if one.letter.identity in written:
+                self._answer(one, "replayed")
+            elif ids_differ(one.record.topic_id, self._topic_id):
+                self._answer(one, "refused", "the sink no longer reads the topic that had this row")
+            elif one.record.generation != self._last_resync(one.message):
+                self._answer(one, "dropped", "a resync has given the row to the sink again")
+            elif offset < reset_end and sink.repeats_after_reset and not sink.is_table:
+                self._answer(one, "dropped", "the app was reset, and computes this result again")
+            elif sink.is_table and offset + 1 < first_offset:
+                note = (
+                    "the sink's topic no longer shows whether the row has changed since: run"
+                    f" flowlog sink resync FILE.py {sink.name}, and drop this letter"
+                )
+                self._answer(one, "refused", note)
+            else:
+                owed.append(one)
+        return owed
+
+    def _with_records(self, part: Partition, requests: list[_Request]) -> list[_Request]:
+        """Fetch the records that letters only point to. What exceeds the limit keeps waiting."""
+        whole, fetched_bytes = [], 0
+        for one in requests:
+            if not one.letter.field("omitted"):
+                whole.append(one)
+                continue
+            wanted = {part: OffsetRange(one.message.offset(), one.message.offset() + 1)}
+            found = list(BoundedReader(self._admin, wanted, on_deleted=skip_deleted))
+            if not found or checksum_of(found[0]) != one.record.checksum:
+                self._answer(
+                    one, "refused", f"it only points to its row, which {part} no longer has"
+                )
+                continue
+            whole.append(one._replace(message=found[0]))
+            if (fetched_bytes := fetched_bytes + len(found[0].value() or b"")) > FETCHED_BYTES_MAX:
+                break
+        return whole
+
+    def _find_last_offsets(self, part: Partition, offsets: dict[bytes, int]) -> Work:
+        """Raise each key's offset to that of its last record, unless the turn ends first."""
+        end = max(self._commits[part.number].offset, self._admin.stable_offsets([part])[part])
+        ranges = {part: OffsetRange(min(offsets.values()) + 1, end)}
+        with closing(BoundedReader(self._admin, ranges)) as reader:
+            while reader.left and not self._turn.is_over:
+                for messages in reader.poll().batches.values():
+                    for one in messages:
+                        if (key := one.key()) in offsets:
+                            offsets[key] = max(offsets[key], one.offset())
+                yield from self._turn.pause(0)
+
+    def _write_rows(self, partition: int, pairs: Sequence[tuple[_Request, SinkRow]]) -> Work:
+        """Halve a refused batch until the row is found."""
+        yield from self._turn.pause(0)
+        if self._turn.is_over:
+            return
+        generation = self._commits[partition].generation
+        if self._keeps_offsets:
+            generation = self._reserve(partition, tuple(one.letter.identity for one, _ in pairs))
+        rows = [row._replace(offset=position_of(generation, row.offset)) for _, row in pairs]
+        try:
+            self._write(partition, rows, generation)
+        except BadRowError as error:
+            if half := len(pairs) // 2:
+                yield from self._write_rows(partition, pairs[:half])
+                yield from self._write_rows(partition, pairs[half:])
+            else:
+                self._answer(pairs[0][0], "refused", f"it failed again: {reason_of(error)}")
+        else:
+            for one, _ in pairs:
+                self._answer(one, "replayed")
+        self._send_outcomes()
+
+    def _reserve(self, partition: int, letters: tuple[str, ...]) -> int:
+        """A generation belongs to the first entry of the log that names it."""
+        name, of_topic = self._sink.name, (self._topic, self._topic_id)
+        while True:
+            used = [one.generation for one in self._events.moves_of(name, *of_topic)]
+            generation = 1 + max([self._commits[partition].generation, *used])
+            entry = SinkReplay(*of_topic, {}, name, generation, {}, {}, partition, letters)
+            self._events.append(entry)
+            moves = self._events.read().moves_of(name, *of_topic)
+            if next((one for one in moves if one.generation == generation), None) == entry:
+                return generation
+
+    def _reservations(self) -> list[SinkReplay]:
+        """Those that have won their generation, for this worker's partitions; oldest first."""
+        moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
+        first = {one.generation: one for one in reversed(moves)}
+        won = (one for _, one in sorted(first.items()) if isinstance(one, SinkReplay))
+        return [one for one in won if one.partition in self._commits]
+
+    def _last_resync(self, message: Any) -> int:
+        """The generation of the last resync that has made the sink read the message, or 0."""
+        partition, offset = message.partition(), message.offset()
+        moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
+        found = (one.generation for one in moves if one.starts.get(partition, offset + 1) <= offset)
+        return max((one for one in found if one <= self._commits[partition].generation), default=0)
+
+    def _answer(self, request: _Request, state: State, note: str = "") -> None:
+        self._outcomes.append(
+            Entry(state, request.letter.identity, request=request.number, note=note)
+        )
+
+    def _send_outcomes(self) -> None:
+        if self._outcomes:
+            self._log.append(*self._outcomes)
+            self._outcomes.clear()
