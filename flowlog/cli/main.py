@@ -38,7 +38,8 @@ COMMANDS: Final = {
     ),
     "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
     "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
-    "sink": ("flowlog.cli.sink", "Repair the target of an app's sink."),
+    "source": ("flowlog.cli.source", "Resync or remove an app's source."),
+    "sink": ("flowlog.cli.sink", "Resync or remove an app's sink."),
     "doctor": (
         "flowlog.cli.doctor.command",
         "Check the installation, the connection, the cluster and APP, and say what to do.",

@@ -1,14 +1,11 @@
-"""`flowlog sink resync`: write a sink's target anew, or let the sink go on after a gap."""
+"""`flowlog sink`: write a sink's target anew, let the sink go on after a gap, or remove the sink."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 import click
 
-from flowlog.errors import ConfigError
-from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, RetryLaterError
 from flowlog.streams.control.sink_resync import (
     SinkRepair,
     apply_repair,
@@ -20,16 +17,20 @@ from flowlog.streams.control.sink_resync import (
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
-from .apps import is_code, load_app
 from .commands import Group, confirm
-from .output import Column, emit
-
-COLUMNS = (Column("action"), Column("what"))
+from .connector_commands import (
+    dry_run_option,
+    outside_errors,
+    remove_connector,
+    show_steps,
+    topology_of_code,
+    yes_option,
+)
 
 
 @click.group("sink", cls=Group)
 def command() -> None:
-    """Repair the target of an app's sink."""
+    """Resync or remove an app's sink."""
 
 
 @command.command("resync")
@@ -41,8 +42,8 @@ def command() -> None:
     help="Keep the target's rows, and go on although some may be missing.",
 )
 @click.option("--emptied", is_flag=True, help="You have deleted the sink's rows from the target.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@yes_option
+@dry_run_option
 def resync_command(
     app: str, name: str, accept_gap: bool, emptied: bool, yes: bool, dry_run: bool
 ) -> None:
@@ -52,21 +53,17 @@ def resync_command(
     run it where a worker could run. It first deletes all rows of a SQL table. The workers write the
     new rows, and the command waits for them if they are running.
     """
-    if not is_code(app):
-        raise ConfigError(
-            f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
-        )
-    sink, chosen = sink_named(load_app(app).topology(), name), options.current()
+    sink, chosen = sink_named(topology_of_code(app), name), options.current()
     admin = admin_of(chosen.cluster())
-    with _target_errors(name), open_for_repair(admin, sink) as (_, facts):
+    with outside_errors(sink), open_for_repair(admin, sink) as (_, facts):
         plan = plan_repair(facts, accepts_gap=accept_gap, is_emptied=emptied)
-    emit(chosen, COLUMNS, [{"action": action, "what": what} for action, what in _steps(plan)])
+    show_steps(_steps(plan))
     if dry_run:
         return
     if not yes:
         verb = "deletes all rows of" if plan.empties else "changes"
         confirm(name, f"the resync {verb} {sink.info.description}")
-    with _target_errors(name), open_for_repair(admin, sink) as (writer, facts):
+    with outside_errors(sink), open_for_repair(admin, sink) as (writer, facts):
         plan = plan_repair(facts, accepts_gap=accept_gap, is_emptied=emptied)  # Time has passed.
         requests = apply_repair(admin, writer, plan)
     if facts.has_workers:
@@ -87,11 +84,15 @@ def _steps(plan: SinkRepair) -> Iterator[tuple[str, str]]:
     yield from (("accept", gap) for gap in plan.gaps)
 
 
-@contextmanager
-def _target_errors(name: str) -> Iterator[None]:
-    """A worker would retry these errors, or apply `on_error`."""
-    try:
-        yield
-    except (OSError, RuntimeError, BadRowError, RetryLaterError) as error:
-        hint = "check the target, and run the command again"
-        raise ConnectorError(f"sink {name}: {error}", hint=hint) from error
+@command.command("remove")
+@click.argument("app")
+@click.argument("name")
+@yes_option
+@dry_run_option
+def remove_command(app: str, name: str, yes: bool, dry_run: bool) -> None:
+    """Remove the offsets and the kept results of sink NAME. The target keeps its rows.
+
+    APP is code that still has the sink (module:attr or file.py[:attr]). No worker may be running the
+    sink. The command connects to the target, so run it where a worker could run.
+    """
+    remove_connector(sink_named(topology_of_code(app), name), yes=yes, dry_run=dry_run)

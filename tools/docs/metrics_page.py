@@ -29,7 +29,13 @@ def worker_metrics() -> list[Metric]:
         inactive_versions={"app.v2": "held"},
         connectors=(
             ConnectorStatus(
-                name="a", kind="sink", description="", guarantee="", topic="", group=""
+                name="a",
+                kind="sink",
+                description="",
+                guarantee="",
+                topic="",
+                group="",
+                held_bytes=0,
             ),
         ),
     )

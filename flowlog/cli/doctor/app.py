@@ -24,11 +24,13 @@ from flowlog.streams.control.inventory import Inventory, take_inventory
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
+from .connectors import diagnose_connectors
 from .findings import Finding, Status, listed
 
 MEASURE_S: Final = 2.0
 LAG_S: Final = 60.0
 SINK_LAG_S: Final = 300.0
+FAILING_S: Final = 60.0
 FULL_SHARE: Final = 0.8
 """A step that takes so much of the task thread's time, or of its places for calls, limits the app."""
 RECENT_MS: Final = 3_600_000
@@ -59,6 +61,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     yield from _definition(cluster, inventory, topology, given)
     if topology is not None:
         yield from _topics(inventory, topology)
+        yield from diagnose_connectors(admin_of(cluster), topology.connectors)
     activity = first
     if any(worker.report for worker in first.workers):
         time.sleep(MEASURE_S)
@@ -81,9 +84,10 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         yield check_steps(activity, given)
     if topology is not None:
         sinks = {one.name for one in topology.connectors if one.kind == "sink"}
+        names = sinks | inventory.left_connectors.keys()
         for one in advised_findings(topology, inventory):
             if not one.code:
-                check = "connectors" if one.subject in sinks else "changes"
+                check = "connectors" if one.subject in names else "changes"
                 command = one.command.replace(" APP", f" {given}")
                 yield Finding(check, "warning", one.message, one.hint, command)
     yield from (check_connector(row, given) for row in connectors)
@@ -260,6 +264,10 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
 def check_connector(row: Row, app: str) -> Finding:
     """Whether it reaches the other side, keeps up, and takes all rows."""
     name, top = f"{row['kind']} {row['connector']}", f"flowlog app top {app}"
+    if (failing_s := row.get("failing_s", 0)) >= FAILING_S:
+        reason = row["error"] or "the worker's log has the error"
+        message = f"{name} is retrying: {reason} (for {short_duration(failing_s)})"
+        return Finding("connectors", "failed", message, f"check {row['description']}", top)
     if row["state"] in ("retrying", "failed"):
         message, hint = f"{name} is {row['state']}: {row['error']}", f"check {row['description']}"
         return Finding("connectors", "failed", message, hint, top)

@@ -31,7 +31,8 @@ _COLORS: Final = {"ok": "green", "skipped": "bright_black", "warning": "yellow",
 def command(app: str | None, strict: bool) -> int:
     """Check the installation, the connection, the cluster and APP, and say what to do.
 
-    APP is the app's code (module:attr or file.py), or just its name. Nothing is changed. Exits
+    APP is the app's code (module:attr or file.py), or just its name. With the code, each connector
+    checks its connection, rights and columns from this machine. Nothing is changed. Exits
     with 6 if a check fails.
     """
     chosen = options.current()

@@ -203,9 +203,18 @@ ALERTS: Final = (
         "FlowlogConnectorRetrying",
         "warning",
         "5m",
-        'max by (app, connector) (flowlog_stream_connector_state{state="retrying"}) == 1',
+        'max by (app, connector) (flowlog_stream_connector_state{state="retrying"}) == 1'
+        " or max by (app, connector) (flowlog_stream_connector_failing_seconds) > 0",
         "Connector {{ $labels.connector }} of {{ $labels.app }} keeps failing.",
         "`flowlog app top` shows its error. It goes on by itself when the other side is back.",
+    ),
+    Alert(
+        "FlowlogSourceHoldsLog",
+        "warning",
+        "15m",
+        "max by (app, connector) (flowlog_stream_connector_held_bytes) > 2^30",
+        "Source {{ $labels.connector }} of {{ $labels.app }} holds over 1 GiB of its server's log.",
+        "That server's disk may fill. Run `flowlog doctor`, and look for a long transaction there.",
     ),
     Alert(
         "FlowlogConnectorBadRows",

@@ -16,6 +16,8 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     group: its consumer group. A sink's lag is that group's.
     records: committed by a source, or written by a sink.
     error: why it is retrying or has failed.
+    failing_s: for how long it has failed again and again without moving a record.
+    held_bytes: the log that the other system keeps for a source, as the source last reported it.
     """
 
     name: str
@@ -30,6 +32,8 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     dead_letters: int = 0
     retries: int = 0
     error: str = ""
+    failing_s: float = 0.0
+    held_bytes: int | None = None
 
 
 def member_client_id(app: str, address: str) -> str:

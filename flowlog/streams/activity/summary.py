@@ -133,6 +133,7 @@ def _connector(
     fields = structs.asdict(max(found, key=lambda one: _STATES.index(one.state)))
     for count in "records", "skipped", "dead_letters", "retries":
         fields[count] = sum(getattr(one, count) for one in found)
+    fields["failing_s"] = max(one.failing_s for one in found)
     rates = [
         (new.records - old.records) / _length_s(span)
         for span in spans

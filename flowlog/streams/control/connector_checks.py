@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
-
-from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.client.bounded import read_records
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.connectors.protocols import CheckedSource, SourceRun
+from flowlog.streams.connectors.protocols import CheckedSource, ConnectorError
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import switch_blocked
@@ -17,6 +15,9 @@ from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, si
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
+from .connector_log import ConnectorLog
+from .connector_removal import refuse_removed
+from .connector_runs import hint_for, source_run
 from .sink_starts import run_of
 
 
@@ -26,7 +27,12 @@ def check_connectors(admin: Admin, topology: Topology) -> None:
     Raises:
         StateError: SWITCH_BLOCKED, one of them cannot start.
     """
+    log = ConnectorLog(admin, topology.app)
     for one in topology.connectors:
+        try:
+            refuse_removed(log.read(), one)
+        except ConnectorError as error:
+            raise _cannot_start(one, error) from error
         if isinstance(one, DeclaredSink):
             found = admin.describe_topics([one.topic.name]).get(one.topic.name)
             try:
@@ -35,22 +41,15 @@ def check_connectors(admin: Admin, topology: Topology) -> None:
             except Exception as error:
                 raise _cannot_start(one, error) from error
         elif isinstance(one.source, CheckedSource):
-            run = _source_run(admin, one)
+            run = source_run(admin, one)
             try:
                 one.source.check_start(run)
             except Exception as error:
                 raise _cannot_start(one, error) from error
 
 
-def _source_run(admin: Admin, source: DeclaredSource) -> SourceRun:
-    ranges = stable_ranges(admin, admin.partitions([source.positions_topic]))
-    latest = {one.key: one.value for one in read_records(admin, ranges)}
-    positions = {k.decode(): msgspec.json.decode(v) for k, v in latest.items() if k and v}
-    return SourceRun(app=source.app, name=source.name, positions=positions, wait=admin.clock.sleep)
-
-
 def _cannot_start(connector: DeclaredSink | DeclaredSource, error: Exception) -> StateError:
-    hint = error.hint if isinstance(error, FlowlogError) else ""
+    hint = hint_for(connector, error) if isinstance(error, FlowlogError) else ""
     message = f"{connector.kind} {connector.name} cannot start with this code: {error}"
     return switch_blocked(message, hint or "correct its settings, or what it connects to")
 

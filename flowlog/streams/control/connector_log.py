@@ -18,7 +18,10 @@ from .creating import ids_of
 
 
 class ConnectorEvent(msgspec.Struct, frozen=True, tag=True):
-    """`ends`: the end offsets of the connector's topic at that time, by partition."""
+    """`ends`: the end offsets of the connector's topic at that time, by partition.
+
+    An event that holds for every topic of this name has no `topic_id` and no `ends`.
+    """
 
     topic: str
     topic_id: str
@@ -54,8 +57,24 @@ class HistoryEnded(ConnectorEvent, frozen=True):
     """A source with `history=True` has written all of its history."""
 
 
+class SourceResync(ConnectorEvent, frozen=True):
+    """Asks a source for a new snapshot; or, without a `request` id, to go on after its removal."""
+
+    request: str
+
+
+class ConnectorRemoved(ConnectorEvent, frozen=True):
+    """Written before a removal, and again after it. `has_gap`: the connector cannot simply go on."""
+
+    name: str
+    has_gap: bool
+    is_done: bool = False
+
+
 E = TypeVar("E", bound=ConnectorEvent)
-_EVENTS: Any = SinkMoved | SinkReplay | ResultsRepeated | HistoryEnded
+_EVENTS: Any = (
+    SinkMoved | SinkReplay | ResultsRepeated | HistoryEnded | SourceResync | ConnectorRemoved
+)
 
 
 class ConnectorLog(ControlLog[ConnectorEvent]):
@@ -71,6 +90,23 @@ class ConnectorLog(ControlLog[ConnectorEvent]):
 
     def moves_of(self, sink: str, topic: str, topic_id: str) -> list[SinkMoved]:
         return [one for one in self.find(SinkMoved, topic, topic_id) if one.sink == sink]
+
+    def last_snapshot_request(self, source: str) -> str:
+        """Its id; "" if there is none."""
+        found = (one for one in reversed(self.entries) if isinstance(one, SourceResync))
+        return next((one.request for one in found if one.topic == source), "")
+
+    def removal_of(self, name: str) -> ConnectorRemoved | None:
+        """The connector's last removal, unless a resync has followed."""
+        for one in reversed(self.entries):
+            match one:
+                case ConnectorRemoved() if one.name == name:
+                    return one
+                case SinkReplay():
+                    continue
+                case SinkMoved(sink=resynced) | SourceResync(topic=resynced) if resynced == name:
+                    return None
+        return None
 
 
 def note_repeated_results(admin: Admin, app: str, *, is_whole: bool) -> None:

@@ -35,6 +35,7 @@ from flowlog.streams.topology.names import (
 )
 from flowlog.streams.topology.topology import Topology
 
+from .left_connectors import find_left_connectors
 from .logs import read_definitions
 from .reset_lock import read_attempts
 
@@ -58,6 +59,7 @@ class Inventory:
     unlisted_topics: those that its commits or code name, and that are absent or hidden by ACLs.
     moving_to: the partition count of an unfinished repartitioning; -1 if the lock does not say yet
         which command has taken it.
+    left_connectors: see `find_left_connectors`; needs the code.
     """
 
     app: str
@@ -72,6 +74,7 @@ class Inventory:
     definitions: tuple[Definition, ...] = ()
     unlisted_topics: frozenset[str] = frozenset()
     moving_to: int = 0
+    left_connectors: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def has_first_format(self) -> bool:
@@ -224,6 +227,7 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         () if topology is None or reset_topic(app) in counts else read_definitions(admin, app),
         frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
         _moving_to(admin, app) if reset_topic(app) in counts else 0,
+        {} if topology is None else find_left_connectors(admin, topology, counts),
     )
 
 

@@ -44,6 +44,7 @@ from flowlog.streams.topology.wiring import KEY_FUNCTION
 from .findings import ChangeFinding, needs_recompute
 from .history_checks import late_histories
 from .inventory import Inventory
+from .left_connectors import left_connector_warnings
 from .resync import last_positions
 from .state_changes import event_problems, migrated_tables, row_problems
 
@@ -59,6 +60,7 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     yield from _refusals(topology, inventory)
     yield from _offset_warnings(topology, inventory)
     yield from _code_warnings(topology, inventory, now)
+    yield from left_connector_warnings(inventory.left_connectors)
 
 
 def _offset_warnings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:

@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager
 
+from flowlog.streams.control.connector_removal import apply_removal, survey_removal
 from flowlog.streams.control.forget import apply_forget, survey_forget
 from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.rebuild import Rebuild
@@ -14,6 +15,12 @@ from flowlog.streams.control.sink_resync import (
     plan_repair,
     sink_named,
     wait_for_repair,
+)
+from flowlog.streams.control.source_resync import (
+    apply_source_repair,
+    plan_source_repair,
+    survey_source,
+    wait_for_snapshot,
 )
 from flowlog.streams.queries.texts import key_from_text
 
@@ -91,3 +98,25 @@ def resync_sink(app, name, **options):
         return plan
 
     return run
+
+
+def resync_source(app, name, **options):
+    def run(admin):
+        facts = survey_source(admin, app.topology(), _connector(app, name))
+        apply_source_repair(admin, plan_source_repair(facts, **options))
+        if facts.has_workers:
+            wait_for_snapshot(admin, facts.source, lambda text: None)
+
+    return run
+
+
+def remove_connector(app, name):
+    def run(admin):
+        apply_removal(admin, plan := survey_removal(admin, _connector(app, name)))
+        return plan
+
+    return run
+
+
+def _connector(app, name):
+    return next(one for one in app.topology().connectors if one.name == name)

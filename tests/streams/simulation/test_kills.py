@@ -10,6 +10,7 @@ from flowlog.streams.control.logs import VersionLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.transports.memory.machine import Killed, Point
 from tests.streams.simulation import commands
+from tests.streams.simulation.mirror import Mirror
 from tests.streams.simulation.shop import Shop
 from tests.streams.simulation.till import Till
 
@@ -70,6 +71,97 @@ def test_connectors_and_a_rebuild_move_each_row_once_despite_random_faults(seed)
         shop.settle()
         shop.check_ledger(without={2, 33})
         assert dict(shop.totals.rows) == shop.check_totals("shop.v2", without={2, 33})
+
+
+def die_at(mirror, step):
+    """Return the list that gets the points which the workers pass from now on."""
+    points = []
+    mirror.dies_at = lambda point: points.append(point) or len(points) == step
+    return points
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_sinks_letters_are_replayed_once_wherever_its_worker_dies(seed):
+    def story(step):
+        with Mirror(seed, [name := ("journal", "copy")[seed % 2]]) as mirror:
+            points = die_at(mirror, step)
+            mirror.refuse(2, 3)
+            mirror.work(a=1, b=2, c=3)
+            mirror.refuse(3)
+            mirror.ask_replay()
+            mirror.work()
+            assert mirror.replay() == ["replayed", "replayed"]
+            assert mirror.sinks[name].values == [1, 2, 3]
+            return len(points) >= step
+
+    assert step_count(story) > 40
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_resync_deletes_only_vanished_keys_wherever_the_worker_dies(seed):
+    def story(step):
+        with Mirror(seed, ["copy"]) as mirror:
+            mirror.work(a=1, b=2, c=3, d=4)
+            mirror.upstream.rows = {"a": 1, "b": "bad", "e": 5}
+            points = die_at(mirror, step)
+            mirror.run(commands.resync_source(mirror.app, "rows"))
+            mirror.work()
+            assert mirror.sinks["copy"].table == {"a": 1, "b": 2, "e": 5}
+            deleted = [one.key() for one in mirror.cluster.read("rows") if one.value() is None]
+            assert sorted(deleted) == [b"c", b"d"]
+            return len(points) >= step
+
+    assert step_count(story) > 30
+
+
+@pytest.mark.parametrize(
+    "seed", [*SEEDS, *(pytest.param(n, marks=pytest.mark.slow) for n in range(12, 100))]
+)
+def test_resyncs_and_replays_converge_despite_random_faults(seed):
+    with Mirror(seed, is_slow=True) as mirror:
+        choose, numbers = mirror.random.choice, count(1)
+
+        def change():
+            mirror.upstream.change(**{choose("abcdef"): choose([None, *3 * [next(numbers)]])})
+
+        mirror.refuse(*range(0, 100, 3))
+        mirror.start_workers(2)
+        for round_number in range(4):
+            for _ in range(8):
+                mirror.plan(mirror.random.uniform(0, 6), change)
+            if round_number == 2:
+                mirror.refuse()
+            mirror.upstream.rows.pop(choose("abcdef"), None)
+            mirror.command(commands.resync_source(mirror.app, "rows"))
+            mirror.ask_replay()
+            mirror.disturb(6, fault_count=4)
+        mirror.work()
+        mirror.replay()
+        assert mirror.sinks["copy"].table == mirror.upstream.rows
+        for name, topic in ("journal", "mirror-journal-sink"), ("archive", "rows"):
+            written = sorted(int(x.value()) for x in mirror.cluster.read(topic) if x.value())
+            assert mirror.sinks[name].values == written
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", ["rows", "copy"])
+def test_a_killed_removal_has_removed_nothing_or_stops_the_connector(name):
+    def story(step):
+        with Mirror(0, ["copy"]) as mirror:
+            mirror.work(a=1)
+            mirror.stop()
+            has_died = dies(mirror, remove := commands.remove_connector(mirror.app, name), step)
+            mirror.exits = []
+            mirror.upstream.change(b=2)
+            mirror.start_workers(1)
+            mirror.run_for(5)
+            assert "it was removed" in str(mirror.exits) or mirror.sinks["copy"].values == [1, 2]
+            mirror.stop()
+            mirror.run(remove)
+            assert not mirror.run(remove).resources
+            return has_died
+
+    assert step_count(story) >= 2
 
 
 @pytest.mark.parametrize("has_code", [True, False])

@@ -18,6 +18,7 @@ from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
 from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
+from flowlog.streams.control.connector_runs import hint_for
 from flowlog.streams.control.matches import may_pass
 from flowlog.streams.ports import Admin, Background, CommitRefusedError, GroupTerms, Transport, Work
 from flowlog.streams.runtime.results.failures import line_of_user
@@ -33,6 +34,8 @@ log: Final = logging.getLogger("flowlog.streams.connectors")
 
 RETRY_PAUSE_S: Final = Backoff(0.2, 10.0)
 ASKED_PAUSE_MAX_S: Final = 3_600.0
+RECOVERED_S: Final = 60.0
+"""A connector that has run for so long without an error has recovered, even if it is idle."""
 CLOSE_WAIT_S: Final = 10.0
 _ERROR_CHARACTERS: Final = 500
 _BUGS: Final = (
@@ -83,7 +86,13 @@ class Connectors:
 
     def statuses(self) -> list[ConnectorStatus]:
         """Copies; for any thread."""
-        return [msgspec.structs.replace(loop.status) for loop in self._loops]
+        now_s = transport.clock.monotonic_s() if (transport := self._transport) else None
+        return [
+            msgspec.structs.replace(
+                one.status, failing_s=0.0 if now_s is None else one.failing_s(now_s)
+            )
+            for one in self._loops
+        ]
 
     def close(self) -> None:
         """Let them write what they have. One that hangs is left behind; its successor fences it."""
@@ -104,10 +113,28 @@ class _ConnectorLoop:
         self.hurry = threading.Event()
         self._connector = connector
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
+        self._first_failure = 0.0, -1
+        """The time of the first of a series of failures, and `_moved_count` at that time."""
+
+    def failing_s(self, now_s: float) -> float:
+        """The state alone would miss a connector that opens well each time, and then fails."""
+        if not self._is_failing(now_s):
+            return 0.0
+        last_s = now_s if self.status.state == "retrying" else self._failed_s
+        return max(0.0, last_s - self._first_failure[0])
+
+    def _is_failing(self, now_s: float) -> bool:
+        state, is_recent = self.status.state, now_s < self._failed_s + self._pause_s + RECOVERED_S
+        has_moved = self._moved_count != self._first_failure[1]
+        return not has_moved and (state == "retrying" or (state == "running" and is_recent))
+
+    @property
+    def _moved_count(self) -> int:
+        return self.status.records + self.status.skipped + self.status.dead_letters
 
     def run(self, transport: Transport, client_id: str, stop: threading.Event) -> Work:
         admin, seat = transport.open_admin(), None
-        self.status.state = "standby"
+        self.status.state, self.status.held_bytes = "standby", None
         try:
             while not stop.is_set():
                 try:
@@ -136,7 +163,7 @@ class _ConnectorLoop:
         if turn.is_over:
             return
         if turn.seat is not None and not turn.seat.partitions:
-            status.state, status.error = "standby", ""
+            status.state, status.error, status.held_bytes = "standby", "", None
             yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
             yield from run_sink(connector, turn, status)
@@ -156,15 +183,17 @@ class _ConnectorLoop:
         """Raises FlowlogError if no retry would help."""
         status, connector = self.status, self._connector
         what = f"{status.kind} {connector.app}/{status.name}"
-        if isinstance(error, _BUGS) and not isinstance(error, OSError):
+        if _is_bug(error):
             place = line_of_user(error)
             raise ConnectorError(
                 f"{what}: {_text(error)}", hint=place and f"raised at {place}"
             ) from error
         if isinstance(error, ConnectorError):
-            raise ConnectorError(f"{what}: {error}", hint=error.hint) from error
-        if isinstance(error, FlowlogError) and not _may_pass(error):
+            raise ConnectorError(f"{what}: {error}", hint=hint_for(connector, error)) from error
+        if not is_retried(error):
             raise error
+        if not self._is_failing(now_s):
+            self._first_failure = now_s, self._moved_count
         before_s, self._failed_s = self._failed_s, now_s
         is_repeated = self._failed_s - before_s < 3 * RETRY_PAUSE_S.longest
         self._pause_s = RETRY_PAUSE_S.after(self._pause_s if is_repeated else 0)
@@ -174,6 +203,15 @@ class _ConnectorLoop:
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
         log.warning("%s: %s; trying again in %g s", what, status.error, self._pause_s)
+
+
+def is_retried(error: Exception) -> bool:
+    """Whether a worker opens a connector again after this error. Otherwise the worker stops."""
+    return not _is_bug(error) and (not isinstance(error, FlowlogError) or _may_pass(error))
+
+
+def _is_bug(error: Exception) -> bool:
+    return isinstance(error, _BUGS) and not isinstance(error, OSError)
 
 
 def _may_pass(error: FlowlogError) -> bool:

@@ -25,8 +25,10 @@ from flowlog.streams.connectors.protocols import (
     RepairableWriter,
     SinkBatch,
     SinkRow,
+    SinkRun,
 )
 from flowlog.streams.control.connector_log import ConnectorLog, SinkReplay
+from flowlog.streams.control.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.sink_starts import (
     SinkStart,
@@ -63,7 +65,31 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
     """Write until the turn is over."""
     output = turn.transport.open_output(sink.group, is_transactional=False, stop=turn.stop)
     with closing(output):
-        yield from _SinkFeeder(sink, turn, output, status).run()
+        try:
+            yield from _SinkFeeder(sink, turn, output, status).run()
+        except _UnmovedOffsetError as doubt:
+            _refuse_lost_write(sink, doubt.run, doubt.batch)
+            yield from _SinkFeeder(sink, turn, output, status, checks_effect=False).run()
+
+
+@dataclass
+class _UnmovedOffsetError(Exception):
+    """After a write, the writer still gives the offset from before."""
+
+    run: SinkRun
+    batch: SinkBatch
+
+
+def _refuse_lost_write(sink: DeclaredSink, run: SinkRun, batch: SinkBatch) -> None:
+    """Ask a new writer, because a correct one may read its offsets only when it is opened."""
+    with sink.sink.open(run) as writer:
+        if (writer.stored_offsets() or {}).get(batch.partition) == batch.stored_offset:
+            raise ConnectorError(
+                f"a write had no effect: it reported no error, but {sink.info.description} has not"
+                f" stored offset {batch.next_offset} for partition {batch.partition}",
+                hint="does the sink commit? Does a trigger or a policy of the target drop writes?"
+                " A sink that stores no offsets must return None from stored_offsets",
+            )
 
 
 @dataclass(slots=True)
@@ -77,7 +103,13 @@ class _Waiting:
 
 class _SinkFeeder:
     def __init__(
-        self, sink: DeclaredSink, turn: Turn, output: Output, status: ConnectorStatus
+        self,
+        sink: DeclaredSink,
+        turn: Turn,
+        output: Output,
+        status: ConnectorStatus,
+        *,
+        checks_effect: bool = True,
     ) -> None:
         """`output`: for its dead letters, and its group's offsets."""
         assert turn.seat is not None
@@ -97,6 +129,9 @@ class _SinkFeeder:
         )
         self._move_count = 0
         self._keeps_offsets = False
+        self._checks_effect = checks_effect
+        """Only of a run's first write. If a later one has no effect, the run ends and another begins."""
+        self._run = run_of(sink, self._topic_id, self._partitions)
         self._status = status
         self._waiting: dict[int, _Waiting] = {}
         self._ends: dict[int, int] = {}
@@ -106,15 +141,14 @@ class _SinkFeeder:
 
     def run(self) -> Work:
         """Write until the turn is over, or until the target has been moved or restored."""
+        refuse_removed(self._events.read(), self._sink)
         self._committed = read_sink_commits(self._admin, self._sink, self._topic_id)
         new = [Partition(self._name, n) for n in self._partitions if n not in self._committed]
         for part, held in self._admin.offset_ranges(new).items() if new else ():
             self._commits[part.number] = SinkCommit(held.start)
         self._commit()  # So that lag shows.
         with (
-            self._sink.sink.open(
-                run_of(self._sink, self._topic_id, self._partitions)
-            ) as self._writer,
+            self._sink.sink.open(self._run) as self._writer,
             closing(self._open_reader()) as reader,
             closing(self._events),
             closing(self._replays),
@@ -316,6 +350,10 @@ class _SinkFeeder:
 
     def _write_batch(self, batch: SinkBatch) -> None:
         self._writer.write(batch)
+        if self._checks_effect and self._keeps_offsets:
+            self._checks_effect = False
+            if (self._writer.stored_offsets() or {}).get(batch.partition) == batch.stored_offset:
+                raise _UnmovedOffsetError(self._run, batch)
         self._status.records += len(batch.rows)
         self._status.state, self._status.error = "running", ""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
 from math import inf
@@ -19,7 +19,8 @@ from flowlog.streams.connectors.protocols import (
     ConnectorError,
     SourceRun,
 )
-from flowlog.streams.control.connector_log import note_history_end
+from flowlog.streams.control.connector_log import ConnectorLog, note_history_end
+from flowlog.streams.control.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.erasure_log import ErasureLog
 from flowlog.streams.control.type_log import SourceTypePublisher
@@ -32,7 +33,8 @@ from flowlog.streams.topology.connectors import DeclaredSource
 from .bad_rows import NOT_THE_ROW, set_aside
 from .endpoint import Endpoint
 from .positions import Positions
-from .turn import Turn
+from .resnapshot import Resnapshot
+from .turn import POLL_S, Turn
 
 BACKLOG_COMMIT_S: Final = 0.5
 _SHOWN_CHARACTERS: Final = 100
@@ -43,18 +45,18 @@ def run_source(
     source: DeclaredSource, turn: Turn, status: ConnectorStatus, endpoint: Endpoint
 ) -> Work:
     """Read until the turn is over."""
-    with closing(_open_output(source, turn)) as output:
+    with (
+        closing(_open_output(source, turn)) as output,
+        closing(ConnectorLog(turn.admin, source.app)) as events,
+    ):
         while not turn.is_over:
+            refuse_removed(events.read(), source)
             try:
-                yield from _SourceWriter(source, turn, output, status).run(endpoint)
-                break
+                yield from _SourceWriter(source, turn, output, status, events).run(endpoint)
             except CommitRefusedError:
                 if not output.has_met_limit:
                     raise
                 output.roll_back()  # Only this sender knows which rows the topic rejects.
-    if not turn.is_over:
-        status.state = "finished"
-        yield from turn.pause(inf)
 
 
 def _open_output(source: DeclaredSource, turn: Turn) -> Output:
@@ -70,13 +72,19 @@ def _open_output(source: DeclaredSource, turn: Turn) -> Output:
 
 class _SourceWriter:
     def __init__(
-        self, source: DeclaredSource, turn: Turn, output: Output, status: ConnectorStatus
+        self,
+        source: DeclaredSource,
+        turn: Turn,
+        output: Output,
+        status: ConnectorStatus,
+        events: ConnectorLog,
     ) -> None:
         self._source = source
         self._turn = turn
         self._output = output
         self._status = status
         self._positions = Positions(turn.admin, source, output)
+        self._resync = Resnapshot(source, turn, events, output, self._commit_positions)
         self._opened_s: float | None = None
         """When the open transaction began."""
         self._record_count = self._bad_count = 0
@@ -84,12 +92,24 @@ class _SourceWriter:
         self._has_open_history = source.is_history
 
     def run(self, endpoint: Endpoint) -> Work:
+        """Return when the turn is over, or when the source has to start again for a resync."""
         if self._source.info.on_every_worker:
             yield from self._read({}, endpoint)
-            return
+        else:
+            yield from self._read_alone(endpoint)
+        while not (self._turn.is_over or self._resync.is_requested()):
+            self._status.state, self._status.error = "finished", ""
+            yield from self._turn.pause(POLL_S)
+
+    def _read_alone(self, endpoint: Endpoint) -> Work:
         positions = self._positions.read_until(self._claim())
         if not positions:
             self._refuse_erased_records()
+        positions = self._resync.start(positions)
+        if self._resync.is_running and SNAPSHOT_POSITION in positions:
+            yield from self._resync.finish()
+            if self._turn.is_over:
+                return
         try:
             yield from self._read(positions, endpoint)
         except ConnectorError:
@@ -125,6 +145,8 @@ class _SourceWriter:
             wait=turn.wait,
             serde=source.topic.value_serde,
             serve=endpoint.serve,
+            is_resync=self._resync.is_running,
+            report_held_bytes=partial(setattr, self._status, "held_bytes"),
         )
         types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:
@@ -140,11 +162,15 @@ class _SourceWriter:
                 )
                 if chunk.ends_history or (source.info.has_snapshot and has_snapshot):
                     self._end_history()
+                if self._resync.is_running and has_snapshot:
+                    self._commit()
+                    yield from self._resync.finish()
                 yield from turn.pause(0)
-                if turn.is_over:
+                if turn.is_over or self._resync.is_requested():
                     break
-            if not turn.is_over:  # Otherwise it may have returned because it has to stop.
-                self._end_history()
+            else:
+                if not turn.is_over:  # Otherwise it may have returned because it has to stop.
+                    self._end_history()
             if not turn.is_revoked:
                 self._commit()
 
@@ -169,7 +195,7 @@ class _SourceWriter:
             bad_rows.append(BadRow(error, _place(chunk, row[0]), row[1], row[0]))
         for bad in bad_rows:
             set_aside(self._source, bad, self._output)
-        self._positions.send(chunk.positions)
+        self._positions.send({**chunk.positions, **self._resync.spare(bad_rows)})
         self._record_count += len(rows) - len(refused)
         self._bad_count += len(bad_rows)
 
@@ -195,6 +221,11 @@ class _SourceWriter:
                 value = record.value if type(record) is Rec else record
                 bad_rows.append(BadRow(error, _place(chunk, key), ascii(value).encode(), key))
         return rows
+
+    def _commit_positions(self, positions: Mapping[str, Any]) -> None:
+        self._opened_s = self._turn.clock.monotonic_s()
+        self._positions.send(positions)
+        self._commit()
 
     def _commit(self) -> None:
         status = self._status

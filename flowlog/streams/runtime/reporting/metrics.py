@@ -127,6 +127,18 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         },
     )
     yield (
+        "connector_failing_seconds",
+        "For how long a connector has failed again and again without moving a record.",
+        ("connector",),
+        {(one.name,): one.failing_s for one in report.connectors},
+    )
+    yield (
+        "connector_held_bytes",
+        "The log that another system keeps for a source, such as the WAL behind a replication slot.",
+        ("connector",),
+        {(one.name,): one.held_bytes for one in report.connectors if one.held_bytes is not None},
+    )
+    yield (
         "inactive_version",
         "1 for the group of each version that is not live: building, held, kept or replaced.",
         ("group", "state"),

@@ -1,0 +1,58 @@
+"""What a command gives a connector in place of a worker."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.errors import FlowlogError
+from flowlog.streams.connectors.protocols import MissedChangesError, SourceRun
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
+
+from .sink_starts import run_of
+
+RUNTIME_POSITION: Final = "\0"
+"""Begins the names of the positions that a worker stores for itself. No file has such a name."""
+
+
+def stored_positions(admin: Admin, source: DeclaredSource) -> dict[str, Any]:
+    ranges = stable_ranges(admin, admin.partitions([source.positions_topic]))
+    latest = {one.key: one.value for one in read_records(admin, ranges)}
+    return {k.decode(): msgspec.json.decode(v) for k, v in latest.items() if k and v}
+
+
+def own_positions(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Those that the source has set."""
+    return {name: one for name, one in stored.items() if not name.startswith(RUNTIME_POSITION)}
+
+
+def source_run(admin: Admin, source: DeclaredSource) -> SourceRun:
+    return SourceRun(
+        app=source.app,
+        name=source.name,
+        positions=own_positions(stored_positions(admin, source)),
+        wait=admin.clock.sleep,
+        serde=source.topic.value_serde,
+    )
+
+
+def outside_run(admin: Admin, connector: DeclaredConnector) -> tuple[Any, Any]:
+    """The source with its `SourceRun`, or the sink with a `SinkRun` for all partitions."""
+    if not isinstance(connector, DeclaredSink):
+        return connector.source, source_run(admin, connector)
+    found = admin.describe_topics([connector.topic.name]).get(connector.topic.name)
+    topic_id, count = (found.topic_id, found.partition_count) if found else ("", 0)
+    return connector.sink, run_of(connector, topic_id, range(count))
+
+
+def hint_for(connector: DeclaredConnector, error: FlowlogError) -> str:
+    """The error's hint, and the command for a source that has missed changes."""
+    can_resync = connector.kind == "source" and connector.info.has_snapshot
+    if not (can_resync and isinstance(error, MissedChangesError)):
+        return error.hint
+    remedy = f"take a new snapshot: flowlog source resync FILE.py {connector.name}"
+    return f"{error.hint.rstrip('.')}. To go on, {remedy}" if error.hint else remedy

@@ -1,0 +1,166 @@
+"""Asks the worker that reads a source for a new snapshot, and waits for it.
+
+The command only appends a request to the connector log. `runtime/connectors/resnapshot` does the work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+from uuid import uuid4
+
+import msgspec
+
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.topology import Topology
+
+from .connector_log import ConnectorLog, SourceResync
+from .connector_runs import RUNTIME_POSITION, stored_positions
+from .erasure_log import ErasureLog
+from .sink_resync import PATIENCE_S
+
+RESYNC_POSITION: Final = RUNTIME_POSITION + "resync"
+POLL_S: Final = 1.0
+
+
+class SnapshotProgress(msgspec.Struct, frozen=True):
+    """Stored at `RESYNC_POSITION`: the last request that the source has begun.
+
+    starts: by partition, where its snapshot begins; None once the vanished keys are deleted.
+    """
+
+    request: str = ""
+    starts: dict[int, int] | None = None
+
+
+def progress_in(positions: Mapping[str, Any]) -> SnapshotProgress:
+    return msgspec.convert(positions.get(RESYNC_POSITION, {}), SnapshotProgress, str_keys=True)
+
+
+def is_snapshot_due(admin: Admin, log: ConnectorLog, source: DeclaredSource) -> bool:
+    """Whether the source's next run begins a new snapshot."""
+    request = log.last_snapshot_request(source.name)
+    return bool(request) and request != progress_in(stored_positions(admin, source)).request
+
+
+@dataclass(frozen=True, slots=True)
+class SourceRepairFacts:
+    """What a source's resync is planned from.
+
+    is_stream: a step or a sink takes each record of the topic for a new event.
+    has_expired_keys: retention has deleted records of the topic.
+    """
+
+    source: DeclaredSource
+    has_workers: bool
+    is_removed: bool
+    is_stream: bool
+    has_erasures: bool
+    has_expired_keys: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SourceRepair:
+    """`steps`: each is an action and its object, for the user."""
+
+    source: DeclaredSource
+    takes_snapshot: bool
+    steps: Sequence[tuple[str, str]]
+
+
+def survey_source(admin: Admin, topology: Topology, source: DeclaredSource) -> SourceRepairFacts:
+    held = admin.offset_ranges(admin.partitions([source.name])).values()
+    expires = "delete" in admin.topic_settings(source.name).get("cleanup.policy", "delete")
+    of_sinks = {one.topic.name for one in topology.connectors if one.kind == "sink"}
+    return SourceRepairFacts(
+        source,
+        has_workers=bool(admin.members(source.group)),
+        is_removed=ConnectorLog(admin, source.app).read().removal_of(source.name) is not None,
+        is_stream=source.name in {*topology.stream_topics(), *of_sinks},
+        has_erasures=bool(ErasureLog(admin, source.app).read().requests),
+        has_expired_keys=expires and any(one.start for one in held),
+    )
+
+
+def plan_source_repair(
+    facts: SourceRepairFacts, *, accepts_gap: bool = False, is_erased_at_source: bool = False
+) -> SourceRepair:
+    """Raises StateError, CANNOT_RESYNC, if the source has no snapshot, or may bring erased keys back."""
+    source = facts.source
+    if not source.info.has_snapshot or source.info.on_every_worker:
+        if accepts_gap and facts.is_removed:
+            gap = f"what {source.info.description} has not kept since the removal is missing"
+            return SourceRepair(source, False, [("accept", gap)])
+        raise _cannot_resync(
+            f"source {source.name} cannot take a snapshot",
+            "add --accept-gap to go on without what it has missed"
+            if facts.is_removed
+            else f"to read all again, stop the workers and delete the topic {source.positions_topic}",
+        )
+    if accepts_gap:
+        raise _cannot_resync(
+            f"source {source.name} closes a gap with a new snapshot", "leave out --accept-gap"
+        )
+    if facts.has_erasures and not is_erased_at_source:
+        raise _cannot_resync(
+            f"{source.app} has forgotten keys, and a new snapshot would bring their rows back",
+            f"delete these rows in {source.info.description}, and add --erased-at-source",
+        )
+    return SourceRepair(source, True, list(_steps(facts)))
+
+
+def _steps(facts: SourceRepairFacts) -> Iterator[tuple[str, str]]:
+    topic = facts.source.name
+    yield "write", f"all rows of {facts.source.info.description} to {topic}"
+    yield "delete", f"the keys of {topic} that the snapshot lacks"
+    if facts.is_stream:
+        yield "accept", f"steps and sinks that read {topic} as a stream get each row again"
+    if facts.has_expired_keys:
+        yield "accept", f"tables keep the vanished keys whose records have expired in {topic}"
+
+
+def _cannot_resync(message: str, hint: str) -> StateError:
+    return StateError(message, code="CANNOT_RESYNC", hint=hint)
+
+
+def apply_source_repair(admin: Admin, plan: SourceRepair) -> None:
+    """A later request replaces an unfinished one."""
+    request = uuid4().hex if plan.takes_snapshot else ""
+    ConnectorLog(admin, plan.source.app).append(SourceResync(plan.source.name, "", {}, request))
+
+
+def wait_for_snapshot(admin: Admin, source: DeclaredSource, report: Callable[[str], None]) -> None:
+    """Return when the rows and the deletes of the last request are committed.
+
+    Raises:
+        ClientError: TIMED_OUT; the workers are gone, or the snapshot makes no progress.
+    """
+    log, clock = ConnectorLog(admin, source.app), admin.clock
+    before, reported, progress_s = None, "", clock.monotonic_s()
+    while True:
+        positions = stored_positions(admin, source)
+        progress, is_busy = progress_in(positions), positions != before
+        if progress.request != log.read().last_snapshot_request(source.name):
+            text, is_busy = "waiting for the source's worker", False
+        elif progress.starts is None:
+            return
+        elif SNAPSHOT_POSITION in positions:
+            text, is_busy = "deleting the vanished keys", bool(admin.members(source.group))
+        else:
+            text = "taking the snapshot"
+        if text != reported:
+            report(reported := text)
+        before, progress_s = positions, clock.monotonic_s() if is_busy else progress_s
+        if clock.monotonic_s() - progress_s > PATIENCE_S:
+            raise ClientError(
+                f"source {source.name} makes no progress",
+                code=TIMED_OUT,
+                hint="the resync stays in force. Do the workers run, and with this release?",
+                try_command=f"flowlog doctor {source.app}",
+            )
+        clock.sleep(POLL_S)

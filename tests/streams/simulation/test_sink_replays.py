@@ -1,0 +1,100 @@
+"""A sink's dead letters reach that sink once, whatever else has happened since."""
+
+import pytest
+
+from tests.streams.simulation import commands
+from tests.streams.simulation.mirror import Mirror
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.fixture
+def mirror():
+    """Each sink has refused the row b."""
+    with Mirror() as mirror:
+        mirror.refuse(2)
+        mirror.work(a=1, b=2, c=3)
+        yield mirror
+
+
+def values(mirror):
+    return [sink.values for sink in mirror.sinks.values()]
+
+
+def test_a_letter_goes_only_to_its_sink_and_stays_while_it_fails(mirror):
+    mirror.ask_replay()
+    mirror.work()
+    assert [one.note for one in mirror.letters()] == 3 * [
+        "it failed again: BadRowError: not this value"
+    ]
+    for _ in range(2):
+        assert mirror.replay("archive") == ["refused", "refused", "replayed"]
+        assert values(mirror) == [[1, 3], [1, 3], [1, 2, 3]]
+
+
+@pytest.mark.parametrize("later", [{"b": 7}, {"b": None}])
+def test_a_replay_does_not_undo_a_later_change_of_a_table(mirror, later):
+    mirror.work(**later)
+    assert mirror.replay() == ["dropped", "replayed", "replayed"]
+    assert mirror.sinks["copy"].table == mirror.upstream.rows
+
+
+def test_a_forgotten_key_stays_away_and_its_refused_delete_can_be_replayed(mirror):
+    mirror.refuse(None)
+    for key in "ab":
+        mirror.run(commands.forget(mirror.app, key))
+    mirror.work()
+    assert mirror.sinks["copy"].table == {"a": 1, "c": 3}
+    mirror.replay()
+    assert mirror.sinks["copy"].table == {"c": 3}
+
+
+def test_a_tables_letter_is_refused_once_later_changes_are_trimmed(mirror):
+    mirror.work(b=7)
+    admin = mirror.admin
+    admin.delete_records(admin.end_offsets(admin.partitions(["mirror-copy-sink"])))
+    assert mirror.replay() == ["refused", "replayed", "replayed"]
+    assert mirror.sinks["copy"].table["b"] == 7
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+@pytest.mark.parametrize("is_before_letter", [False, True])
+def test_a_restored_target_gets_the_row_once(mirror, is_replayed, is_before_letter):
+    dumps = {x: ([], {}) if is_before_letter else x.dump() for x in mirror.sinks.values()}
+    mirror.refuse()
+    if is_replayed:
+        mirror.replay()
+    mirror.stop()
+    for sink, dump in dumps.items():
+        sink.rows, sink.offsets = dump
+    mirror.work()
+    if not is_replayed:
+        mirror.replay()
+    assert values(mirror) == 3 * [[1, 2, 3]]
+
+
+@pytest.mark.parametrize("refused", [(), (2,)])
+def test_a_resync_takes_the_place_of_the_letters(mirror, refused):
+    mirror.stop()
+    mirror.refuse(*refused)
+    for name, sink in mirror.sinks.items():
+        sink.rows.clear()
+        mirror.run(commands.resync_sink(mirror.app, name, is_emptied=True, accepts_gap=True))
+    mirror.work()
+    assert mirror.replay() == 3 * ["dropped"] + 3 * len(refused) * ["replayed"]
+    assert values(mirror) == 3 * [[1, 2, 3]]
+
+
+def test_letters_outlast_a_rebuild(mirror):
+    mirror.run(commands.rebuild(mirror, mirror.version(2)))
+    assert mirror.replay() == 3 * ["replayed"]
+    assert values(mirror) == 3 * [[1, 2, 3]]
+
+
+def test_a_reset_keeps_the_letter_of_a_sink_that_does_not_get_the_row_again(mirror):
+    mirror.stop()
+    mirror.refuse()
+    mirror.run(commands.reset(mirror.app))
+    mirror.work()
+    assert mirror.replay() == ["dropped", "dropped", "replayed"]
+    assert [one.count(2) for one in values(mirror)] == [1, 1, 1]
