@@ -11,12 +11,16 @@ if TYPE_CHECKING:
     from flowlog.testing.connectors.checks import Numbered as Numbered
     from flowlog.testing.connectors.checks import check_sink as check_sink
     from flowlog.testing.connectors.checks import check_source as check_source
+    from flowlog.testing.connectors.rules import check_sink_rules as check_sink_rules
+    from flowlog.testing.connectors.rules import check_source_rules as check_source_rules
 
 _HOMES = {
     "check": "checking.check",
     "Inputs": "checking.inputs",
     "check_sink": "connectors.checks",
     "check_source": "connectors.checks",
+    "check_sink_rules": "connectors.rules",
+    "check_source_rules": "connectors.rules",
     "Numbered": "connectors.checks",
 }
 

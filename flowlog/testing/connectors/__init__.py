@@ -1,1 +1,1 @@
-"""`fl.testing.check_source` and `check_sink`: does a connector keep its guarantee under kills?"""
+"""The test kit for connectors: do they keep their guarantees under kills, and the rules of `rules`?"""
