@@ -31,7 +31,8 @@ def topology_of_code(app: str) -> Topology:
         raise ConfigError(
             f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
         )
-    return load_app(app).topology()
+    topology: Topology = load_app(app).topology()
+    return topology
 
 
 def show_steps(steps: Iterable[tuple[str, str]]) -> None:
