@@ -111,6 +111,24 @@ def test_a_lag_that_stays_unknown_raises_an_alert(tmp_path):
     check_rules(tmp_path, series, firing)
 
 
+def test_a_connector_that_keeps_failing_or_holds_a_long_log_raises_an_alert(tmp_path):
+    series = [
+        {"series": f'flowlog_stream_connector_{metric}{{connector="{name}"}}', "values": values}
+        for metric, name, values in [
+            ("failing_seconds", "fails", "0+60x20"),
+            ("failing_seconds", "stumbles", "0x17 5x2"),
+            ("held_bytes", "holds", "2000000000x20"),
+            ("held_bytes", "follows", "1000x20"),
+        ]
+    ]
+    firing = {
+        "expr": 'count by (connector) (ALERTS{alertstate="firing"})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": f'{{connector="{x}"}}', "value": 1} for x in ("fails", "holds")],
+    }
+    check_rules(tmp_path, series, firing)
+
+
 def check_rules(tmp_path, series, firing):
     test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
     (tmp_path / "rules.yml").write_text(rules_file())
