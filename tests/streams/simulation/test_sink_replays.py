@@ -2,6 +2,7 @@
 
 import pytest
 
+import flowlog as fl
 from tests.streams.simulation import commands
 from tests.streams.simulation.mirror import Mirror
 
@@ -98,3 +99,21 @@ def test_a_reset_keeps_the_letter_of_a_sink_that_does_not_get_the_row_again(mirr
     mirror.work()
     assert mirror.replay() == ["dropped", "dropped", "replayed"]
     assert [one.count(2) for one in values(mirror)] == [1, 1, 1]
+
+
+def test_a_sink_without_offsets_gets_each_replayed_row_alone():
+    def write(batch):
+        if any(row.value in sink.refused for row in batch.rows):
+            raise fl.io.BadRowError("not this value")
+        sink.rows += [[row.value for row in batch.rows]] * bool(batch.rows)
+
+    with Mirror(sinks=["archive"]) as mirror:
+        sink = mirror.sinks["archive"]
+        sink.write, sink.stored_offsets = write, lambda: None
+        mirror.refuse(1, 3)
+        for value in 1, 2, 3:
+            mirror.work(a=value)
+        assert mirror.replay() == 2 * ["replayed"]
+        mirror.stop()
+        mirror.work(a=4)
+        assert sink.rows == [[2], [1], [3], [4]]
