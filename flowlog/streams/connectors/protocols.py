@@ -33,6 +33,7 @@ V = TypeVar("V")
 Run_contra = TypeVar("Run_contra", contravariant=True)
 
 Guarantee = Literal["exactly_once", "at_least_once"]
+DiagnosisStatus = Literal["ok", "warning", "failed"]
 SNAPSHOT_POSITION: Final = "snapshot"
 
 
@@ -312,11 +313,12 @@ class Sink(Protocol):
 class Diagnosis:
     """The result of one check, for `flowlog doctor`.
 
+    status: "ok", "warning" or "failed".
     message: a sentence that says what was found. It must hold no password.
     hint: what to do about a warning or a failure.
     """
 
-    status: Literal["ok", "warning", "failed"]
+    status: DiagnosisStatus
     message: str
     hint: str = ""
 

@@ -97,7 +97,8 @@ def test_a_sinks_letters_are_replayed_once_wherever_its_worker_dies(seed):
     assert step_count(story) > 40
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
 def test_a_resync_deletes_only_vanished_keys_wherever_the_worker_dies(seed):
     def story(step):
         with Mirror(seed, ["copy"]) as mirror:
