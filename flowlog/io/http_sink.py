@@ -8,10 +8,10 @@ import os
 import re
 import ssl
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from email.utils import mktime_tz, parsedate_tz
+from math import inf
 from typing import Any, Final, Literal
 from urllib.parse import quote, unquote, urlsplit
 
@@ -22,6 +22,8 @@ from flowlog.errors import ConfigError
 from flowlog.streams.connectors.protocols import (
     BadRowError,
     ConnectorError,
+    Diagnosis,
+    OutsideResource,
     RetryLaterError,
     Sink,
     SinkBatch,
@@ -32,10 +34,14 @@ from flowlog.streams.connectors.protocols import (
 )
 from flowlog.streams.durations import Duration, to_ms
 
+from .error_classes import error_for
+from .http_statuses import asked_pause_s, class_of_status
+
 HttpHeaders = Mapping[str, str]
 
-_NOT_THE_ROW: Final = {401, 403, 404, 405, 407, 408, 410, 414, 415, 421, 425, 426, 429, 431}
-"""Client errors that every record would get, or that pass."""
+_PROCESSING_TIMEOUTS: Final = 4
+"""A receiver may still be processing a request for so many times `timeout`."""
+_LONG_KEY_CHARACTERS: Final = 1_000
 _ANSWER_BYTES: Final = 64 << 10
 _SHOWN_CHARACTERS: Final = 300
 
@@ -52,7 +58,8 @@ def http(
     """A sink that sends each value as JSON, in the order of its partition.
 
     At least once: a record has the same `Idempotency-Key` each time. A 4xx answer makes it a bad
-    row, unless it is about the URL or the credentials. All else is retried, and no redirect is followed.
+    row, unless the record cannot be its cause. An answer that may pass is retried, and any other stops
+    the worker. No redirect is followed.
 
     Args:
         url: may hold `USER:PASSWORD@` for basic authentication. Only its host is ever shown.
@@ -85,6 +92,28 @@ def http(
     )
 
 
+class _OpenRequests:
+    """Knows the partitions of which the receiver may still be processing an earlier request.
+
+    It answers a repeat of such a request with 409, which then says nothing about the record. Source:
+    the IETF draft "The Idempotency-Key HTTP Header Field", section "Error Handling".
+    """
+
+    def __init__(self) -> None:
+        self._first_conflicts_s: dict[int, float] = {}
+
+    def note_answer(self, partition: int) -> None:
+        self._first_conflicts_s[partition] = -inf
+
+    def note_doubt(self, partition: int) -> None:
+        self._first_conflicts_s.pop(partition, None)
+
+    def may_explain_conflict(self, partition: int, patience_s: float) -> bool:
+        """Also for a partition's first request, which another worker may have sent before."""
+        now_s = time.monotonic()
+        return now_s < self._first_conflicts_s.setdefault(partition, now_s) + patience_s
+
+
 @dataclass(frozen=True)
 class Http:
     """See `http`. `target`: the path and the query."""
@@ -98,19 +127,48 @@ class Http:
     target: str = field(repr=False)
     login: HttpHeaders = field(repr=False)
     headers: HttpHeaders | Callable[[], HttpHeaders] = field(repr=False)
+    _requests: dict[str, _OpenRequests] = field(default_factory=dict, repr=False, compare=False)
+    """By the id of a run. They outlast a failure, but not a rebalance."""
 
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SinkWriter]:
+        with closing(self._client()) as client:
+            yield _Writer(self, run, client, self._requests.setdefault(run.id, _OpenRequests()))
+        self._requests.pop(run.id, None)
+
+    def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
+        """It sends no request, because any request may have an effect."""
+        self.given_headers()
+        with closing(self._client()) as client:
+            try:
+                client.connect()
+            except OSError as error:
+                yield Diagnosis("failed", f"cannot connect to {self.origin}: {error}")
+                return
+        yield Diagnosis("ok", f"connected to {self.origin}; the path and login were not tried")
+
+    def resources(self, run: SinkRun) -> Sequence[OutsideResource]:
+        return ()
+
+    def given_headers(self) -> HttpHeaders:
+        return _checked(self.headers() if callable(self.headers) else self.headers, ConnectorError)
+
+    def _client(self) -> HttpClient:
         url = urlsplit(self.origin)
         ca = self.ca and os.path.expanduser(self.ca)
-        tls = ssl.create_default_context(cafile=ca) if url.scheme == "https" else None
-        with closing(HttpClient(url, tls, timeout_s=self.timeout_s)) as client:
-            yield _Writer(self, run, client)
+        try:
+            tls = ssl.create_default_context(cafile=ca) if url.scheme == "https" else None
+        except OSError as error:
+            raise ConnectorError(f"cannot read ca={self.ca!r}: {error}") from None
+        return HttpClient(url, tls, timeout_s=self.timeout_s)
 
 
 class _Writer:
-    def __init__(self, sink: Http, run: SinkRun, client: HttpClient) -> None:
+    def __init__(
+        self, sink: Http, run: SinkRun, client: HttpClient, requests: _OpenRequests
+    ) -> None:
         self._sink = sink
+        self._requests = requests
         self._client = client
         self._prefix = hashlib.sha256(run.id.encode()).hexdigest()[:16]
         self._key_json = _json_encoder(run.key_type)
@@ -135,7 +193,7 @@ class _Writer:
                     own["flowlog-key"] = quote(key, safe="")
         except (TypeError, ValueError) as error:
             raise BadRowError(f"it cannot be written as JSON: {error}") from error
-        self._send(body, own)
+        self._send(batch.partition, body, own)
 
     def _entry(self, prefix: str, row: SinkRow) -> dict[str, Any]:
         return {
@@ -145,33 +203,38 @@ class _Writer:
             "timestamp_ms": row.timestamp_ms,
         }
 
-    def _send(self, body: bytes, own: HttpHeaders) -> None:
+    def _send(self, partition: int, body: bytes, own: HttpHeaders) -> None:
         sink = self._sink
-        given = _checked(sink.headers() if callable(sink.headers) else sink.headers, ConnectorError)
-        headers = {"user-agent": "flowlog", **own, **sink.login, **given}
+        headers = {"user-agent": "flowlog", **own, **sink.login, **sink.given_headers()}
         try:
             with self._client.request(sink.method, sink.target, body, headers) as response:
                 text = response.read(_ANSWER_BYTES).decode(errors="replace")
         except OSError as error:
+            self._requests.note_doubt(partition)
             raise ConnectionError(f"{sink.origin}: {str(error) or type(error).__name__}") from None
         if not 200 <= response.status < 300:
-            raise _error_of(sink.origin, response, text[:_SHOWN_CHARACTERS])
+            raise self._error_of(partition, response, text[:_SHOWN_CHARACTERS], own)
+        self._requests.note_answer(partition)
 
-
-def _error_of(origin: str, response: HttpResponse, text: str) -> Exception:
-    status = response.status
-    if 300 <= status < 400:
-        text = "a redirect is not followed: give the final URL"
-    message = f"{origin} answers {status}" + (f": {text}" if text else "")
-    after = response.getheader("retry-after", "").strip()
-    with suppress(ValueError, OverflowError):
-        if after.isdigit():
-            return RetryLaterError(message, after_s=int(after))
-        if date := parsedate_tz(after):
-            return RetryLaterError(message, after_s=max(0, mktime_tz(date) - time.time()))
-    if 400 <= status < 500 and status not in _NOT_THE_ROW:
-        return BadRowError(message)
-    return ConnectionError(message)
+    def _error_of(
+        self, partition: int, response: HttpResponse, text: str, own: HttpHeaders
+    ) -> Exception:
+        status, header = response.status, response.getheader
+        found, patience_s = class_of_status(status), _PROCESSING_TIMEOUTS * self._sink.timeout_s
+        if 300 <= status < 400:
+            text = "a redirect is not followed: give the final URL"
+        elif status == 409 and self._requests.may_explain_conflict(partition, patience_s):
+            found = "retry"
+        elif status == 431 and len(own.get("flowlog-key", "")) > _LONG_KEY_CHARACTERS:
+            found = "bad row"
+        elif found == "retry":  # A proxy may have given up on a receiver that goes on.
+            self._requests.note_doubt(partition)
+        message = f"{self._sink.origin} answers {status}" + (f": {text}" if text else "")
+        if (after_s := asked_pause_s(header("retry-after", ""), header("date", ""))) is not None:
+            return RetryLaterError(message, after_s=after_s)
+        if found == "bad row":
+            self._requests.note_answer(partition)
+        return error_for(found, message, hint="check the sink's URL, method= and headers=")
 
 
 def _json_encoder(kind: Any) -> Callable[[Any], msgspec.Raw]:

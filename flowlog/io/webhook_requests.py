@@ -33,6 +33,14 @@ ANSWER_WAIT_S: Final = 30.0
 _REQUEST_BYTES: Final = 4 << 10
 _TAKE_WAIT_S: Final = 0.1
 _ERROR_CHARACTERS: Final = 500
+_HEADERS: Final = {
+    401: {"www-authenticate": "Bearer"},
+    405: {"allow": "POST"},
+    408: {"connection": "close"},
+    415: {"accept-encoding": "identity"},
+    503: {"retry-after": "1"},
+}
+"""What RFC 9110, section 15, asks of a response with each status."""
 
 
 class _RefusedError(Exception):
@@ -41,8 +49,7 @@ class _RefusedError(Exception):
         self.status = status
 
     def response(self) -> Response:
-        headers = {405: {"allow": "POST"}, 503: {"retry-after": "1"}}.get(self.status)
-        return JSONResponse({"error": str(self)}, self.status, headers)
+        return JSONResponse({"error": str(self)}, self.status, _HEADERS.get(self.status))
 
 
 Waiting = tuple[bytes, Future[_RefusedError | None]]
@@ -94,7 +101,7 @@ class Inbox:
     async def _handle(self, request: Request) -> None:
         if request.method != "POST":
             raise _RefusedError(405, "a webhook takes only POST")
-        if request.headers.get("content-encoding", "identity") != "identity":
+        if request.headers.get("content-encoding", "").lower() not in ("", "identity"):
             raise _RefusedError(415, "the body must not be compressed")
         try:
             body = await asyncio.wait_for(self._body_of(request), ANSWER_WAIT_S)

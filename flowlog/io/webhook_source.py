@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import base64
 import hmac
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from flowlog.errors import ConfigError
-from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
+from flowlog.streams.connectors.protocols import (
+    Chunk,
+    Diagnosis,
+    OutsideResource,
+    Source,
+    SourceInfo,
+    SourceRun,
+)
 
 V = TypeVar("V")
 
@@ -95,6 +102,19 @@ class Webhook:
                     yield inbox.take()
         finally:
             inbox.close()
+
+    def diagnose(self, run: SourceRun) -> Iterator[Diagnosis]:
+        if self.verify is not None:
+            yield Diagnosis("ok", f"{self.info.description} authenticates its senders")
+        else:
+            yield Diagnosis(
+                "warning",
+                f"anyone may {self.info.description}, unless the workers' HTTP port has a token",
+                "pass secret= or verify=",
+            )
+
+    def resources(self, run: SourceRun) -> Sequence[OutsideResource]:
+        return ()
 
 
 def _has_token(secret: bytes, headers: Mapping[str, str], _body: bytes) -> bool:

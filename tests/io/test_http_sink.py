@@ -3,6 +3,7 @@
 import json
 import ssl
 import threading
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
@@ -35,6 +36,7 @@ class Receiver:
                 status, headers = answers.pop(0) if answers else (receiver.judge(body), {})
                 if status == 200:
                     receiver.accepted.append(body)
+                self.wfile.write(b"HTTP/1.1 103 Early Hints\r\n\r\n")
                 self.send_response(status)
                 for name, value in {**headers, "content-length": "3"}.items():
                     self.send_header(name, value)
@@ -62,10 +64,13 @@ def receiver():
     receiver.kill()
 
 
+RUN = fl.io.SinkRun(
+    id="a", topic="t", partitions=[0], key_type=str, value_type=Numbered, is_table=True
+)
+
+
 def write(sink, *rows, key_type=str):
-    run = fl.io.SinkRun(
-        id="a", topic="t", partitions=[0], key_type=key_type, value_type=Numbered, is_table=True
-    )
+    run = replace(RUN, key_type=key_type)
     rows = [fl.io.SinkRow(key, value, 5, at, ()) for at, (key, value) in enumerate(rows)]
     with sink.open(run) as writer:
         writer.write(fl.io.SinkBatch(0, rows, None, len(rows)))
@@ -121,8 +126,9 @@ def test_each_entry_of_a_batch_has_its_own_id(receiver):
 @pytest.mark.parametrize(
     ("status", "kind"),
     [
-        *((status, fl.io.BadRowError) for status in (400, 409, 413, 422)),
-        *((status, ConnectionError) for status in (401, 403, 404, 429, 500, 503, 301, 307)),
+        *((status, fl.io.BadRowError) for status in (400, 412, 413, 422)),
+        *((status, ConnectionError) for status in (401, 402, 403, 404, 423, 429, 500, 503, 307)),
+        *((status, fl.io.ConnectorError) for status in (301, 303, 410, 415, 431, 501)),
     ],
 )
 def test_only_an_answer_about_the_record_makes_a_bad_row(receiver, status, kind):
@@ -138,6 +144,39 @@ def test_retry_after_sets_the_pause(receiver, text, after_s):
     with pytest.raises(fl.io.RetryLaterError) as raised:
         write(fl.io.http(receiver.url), ("a", Numbered(1)))
     assert raised.value.after_s == after_s
+
+
+def test_a_conflict_is_retried_only_while_an_earlier_request_may_be_running(receiver, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr("flowlog.io.http_sink.time", clock)
+    sink = fl.io.http(receiver.url)
+
+    def fails(status, kind):
+        receiver.answers.append((status, {}))
+        with pytest.raises(kind):
+            write(sink, ("a", Numbered(1)))
+
+    fails(409, ConnectionError)  # Another worker may have sent it.
+    fails(422, fl.io.BadRowError)
+    fails(409, fl.io.BadRowError)
+    fails(504, ConnectionError)
+    fails(409, ConnectionError)
+    clock.monotonic = lambda: 121
+    fails(409, fl.io.BadRowError)
+
+
+def test_a_key_that_is_too_long_for_a_header_is_a_bad_row(receiver):
+    receiver.answers.append((431, {}))
+    with pytest.raises(fl.io.BadRowError):
+        write(fl.io.http(receiver.url), ("a" * 9_000, Numbered(1)))
+
+
+def test_a_diagnosis_connects_and_sends_nothing(receiver):
+    sink = fl.io.http(receiver.url)
+    assert [one.status for one in sink.diagnose(RUN)] == ["ok"]
+    receiver.kill()
+    assert [one.status for one in sink.diagnose(RUN)] == ["failed"]
+    assert not receiver.requests
 
 
 def test_a_server_that_is_away_is_retried_and_its_path_is_not_shown(receiver):

@@ -192,3 +192,10 @@ def test_kills_lose_nothing_that_was_answered_with_204(records, kills):
         )
     finally:
         stop.set()
+
+
+@pytest.mark.parametrize(("options", "status"), [({}, "warning"), ({"secret": "s"}, "ok")])
+def test_a_diagnosis_warns_if_senders_are_not_checked(options, status):
+    run = fl.io.SourceRun(app="a", name="s", positions={}, wait=lambda _: None)
+    [found] = fl.io.webhook("/in", value=int, **options).diagnose(run)
+    assert found.status == status
