@@ -1,4 +1,4 @@
-"""The column types of PostgreSQL and SQLite."""
+"""The column types of PostgreSQL, SQLite, and MySQL or MariaDB."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from .model import ANY_JSON, DataType, Kind
 
 SQLITE_DIGITS: Final = 15
 """SQLite's numbers keep so many digits. A decimal that may have more is text."""
-_COLUMN_TYPES: Final[dict[Kind, tuple[str, str]]] = {
-    "bool": ("BOOLEAN", "BOOLEAN"),
-    "int": ("BIGINT", "INTEGER"),
-    "float": ("DOUBLE PRECISION", "REAL"),
-    "decimal": ("NUMERIC", "TEXT"),
-    "text": ("TEXT", "TEXT"),
-    "bytes": ("BYTEA", "BLOB"),
-    "uuid": ("UUID", "TEXT"),
-    "date": ("DATE", "DATE"),
-    "time": ("TIME", "TIME"),
-    "datetime": ("TIMESTAMP WITH TIME ZONE", "DATETIME"),
-    "duration": ("INTERVAL", "INTEGER"),  # in microseconds
-    "json": ("JSONB", "TEXT"),
+_COLUMN_TYPES: Final[dict[Kind, tuple[str, str, str]]] = {
+    "bool": ("BOOLEAN", "BOOLEAN", "BOOLEAN"),
+    "int": ("BIGINT", "INTEGER", "BIGINT"),
+    "float": ("DOUBLE PRECISION", "REAL", "DOUBLE"),
+    "decimal": ("NUMERIC", "TEXT", "DECIMAL(65,30)"),
+    "text": ("TEXT", "TEXT", "LONGTEXT"),
+    "bytes": ("BYTEA", "BLOB", "LONGBLOB"),
+    "uuid": ("UUID", "TEXT", "VARCHAR(36)"),
+    "date": ("DATE", "DATE", "DATE"),
+    "time": ("TIME", "TIME", "TIME(6)"),
+    "datetime": ("TIMESTAMP WITH TIME ZONE", "DATETIME", "DATETIME(6)"),
+    "duration": ("INTERVAL", "INTEGER", "BIGINT"),  # in microseconds
+    "json": ("JSONB", "TEXT", "JSON"),
 }
-"""In PostgreSQL, and in SQLite."""
+"""In PostgreSQL, in SQLite, and in MySQL."""
 _TEXT: Final = ("text", "character varying")
 POSTGRES_HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
     "int": ("smallint", "integer", "bigint", "numeric"),
@@ -42,6 +42,21 @@ POSTGRES_HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
     "json": ("json", "jsonb", *_TEXT),
 }
 """The columns of an existing table that take each kind."""
+_MYSQL_TEXT: Final = ("char", "varchar", "tinytext", "text", "mediumtext", "longtext")
+MYSQL_HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
+    "int": ("tinyint", "smallint", "mediumint", "int", "bigint", "decimal"),
+    "float": ("double", "decimal"),
+    "text": (*_MYSQL_TEXT, "enum"),
+    "bool": ("tinyint", "bit"),
+    "bytes": ("binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"),
+    "decimal": ("decimal",),
+    "date": ("date",),
+    "time": ("time",),
+    "duration": ("bigint",),
+    "datetime": ("datetime", "timestamp"),
+    "uuid": ("uuid", *_MYSQL_TEXT),
+    "json": ("json", *_MYSQL_TEXT),
+}
 _POSTGRES: Final = {
     "boolean": DataType("bool"),
     "smallint": DataType("int", bits=16),
@@ -83,8 +98,18 @@ def sqlite_type(described: DataType) -> str:
     return _COLUMN_TYPES[described.column_kind][1]
 
 
+def mysql_type(described: DataType, *, key_length: int | None = None) -> str:
+    """The type of a new column. Text and bytes in a primary key need a `key_length`."""
+    kind = described.column_kind
+    if key_length and kind in ("text", "json", "bytes"):
+        return f"{'VARBINARY' if kind == 'bytes' else 'VARCHAR'}({key_length})"
+    if (kind, described.bits, described.is_unsigned) == ("int", 64, True):
+        return "BIGINT UNSIGNED"
+    return _COLUMN_TYPES[kind][2]
+
+
 def split_sizes(spelled: str) -> tuple[str, list[int]]:
-    """A PostgreSQL type without its parentheses, and the numbers in them."""
+    """A column's type without its parentheses, and the numbers in them."""
     found = _SIZES.search(spelled)
     return _SIZES.sub("", spelled), list(map(int, found[1].split(","))) if found else []
 

@@ -21,7 +21,13 @@ from flowlog.schema.declarations import for_columns
 from flowlog.schema.declared_finder import finder_for
 from flowlog.schema.json_schema import json_schema
 from flowlog.schema.model import DataType
-from flowlog.schema.sql import POSTGRES_HOLDERS, postgres_type, sqlite_type
+from flowlog.schema.sql import (
+    MYSQL_HOLDERS,
+    POSTGRES_HOLDERS,
+    mysql_type,
+    postgres_type,
+    sqlite_type,
+)
 
 from .markdown import code, table
 
@@ -75,8 +81,20 @@ def blocks() -> Iterator[str]:
             for name, one in types.items()
         ),
     )
+    yield table(
+        ("Python", "new in MySQL and MariaDB", "accepted in MySQL and MariaDB"),
+        (
+            (
+                name,
+                code(mysql_type(one).lower()),
+                ", ".join(map(code, MYSQL_HOLDERS[one.column_kind])),
+            )
+            for name, one in types.items()
+        ),
+    )
     yield (
-        "A domain counts as its base type. In SQLite and Iceberg, a `timedelta` is a count of"
+        "A domain counts as its base type."
+        " In SQLite, MySQL, MariaDB and Iceberg, a `timedelta` is a count of"
         " microseconds. **SQLite sorts a `Decimal` as text**, which keeps all its digits. To sort by"
         " it, declare at most 15 digits with pydantic's `max_digits`, or"
         " create the table yourself with a `NUMERIC` column, which takes up to 15 digits."

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 from sqlalchemy import Connection, Engine
+from sqlalchemy.exc import DBAPIError
 
 from flowlog.io.columns import Column, Layout
+from flowlog.io.error_classes import ErrorClass
 from flowlog.io.sql_urls import DatabaseUrl
-from flowlog.schema.model import DataType
+from flowlog.streams.connectors.protocols import Diagnosis
 
 Row = Sequence[Any]
 Convert = Callable[[Any], Any]
 """Makes a value that is not None fit for its column. Raises ValueError if the column would change it."""
-Blame = Literal["row", "setup", "passing"]
+LOCK_WAIT_S: Final = 2
+"""How long ALTER TABLE waits for its lock. Other users' queries queue up behind it meanwhile."""
+_LOOKUPS_PER_QUERY: Final = 50
 
 
 def quoted(name: str) -> str:
@@ -36,10 +43,14 @@ class Target:
     schema: str | None
     layout: Layout
     is_keyed: bool
+    adds_columns: bool
 
     @property
     def quoted(self) -> str:
-        return f"{quoted(self.schema)}.{quoted(self.name)}" if self.schema else quoted(self.name)
+        return self.in_schema(self.name)
+
+    def in_schema(self, table: str) -> str:
+        return f"{quoted(self.schema)}.{quoted(table)}" if self.schema else quoted(table)
 
     @property
     def names(self) -> list[str]:
@@ -50,12 +61,33 @@ class Target:
         return self.names[: self.layout.key_count]
 
     @property
+    def value_names(self) -> list[str]:
+        return self.names[self.layout.key_count :]
+
+    @property
     def on_conflict(self) -> str:
         """The clause that makes an INSERT an upsert."""
-        others = map(quoted, self.names[self.layout.key_count :])
+        others = map(quoted, self.value_names)
         changes = ", ".join(f"{name} = excluded.{name}" for name in others)
         action = f"UPDATE SET {changes}" if changes else "NOTHING"
         return f"ON CONFLICT ({listed(self.key_names)}) DO {action}"
+
+    def is_key_index(self, index: UniqueIndex) -> bool:
+        return index.is_plain and set(index.columns) == set(self.key_names)
+
+    def other_indexes(self, indexes: Iterable[UniqueIndex]) -> list[UniqueIndex]:
+        return [one for one in indexes if not self.is_key_index(one)]
+
+    def names_in(self, expression: str) -> list[str]:
+        """The columns that the text of an index seems to use."""
+        return [one for one in self.names if re.search(rf"\b{re.escape(one)}\b", expression)]
+
+
+class UniqueIndex(NamedTuple):
+    """`is_plain`: it compares whole columns, and in all rows."""
+
+    columns: Sequence[str]
+    is_plain: bool
 
 
 class Found(NamedTuple):
@@ -66,21 +98,59 @@ class Found(NamedTuple):
     is_required: bool
 
 
-class Dialect(Protocol):
+def look_up(
+    connection: Connection,
+    target: Target,
+    by: Sequence[str],
+    values: Sequence[Row],
+    wanted: Sequence[str],
+) -> dict[int, Row]:
+    """The wanted columns of the row that has each of `values`, by position. The database compares."""
+    marker, percent = ("?", "%") if connection.dialect.paramstyle == "qmark" else ("%s", "%%")
+    query = f"{listed(wanted)} FROM {target.quoted} WHERE ".replace("%", percent)
+    query += " AND ".join(f"{quoted(name).replace('%', percent)} = {marker}" for name in by)
+    found: dict[int, Row] = {}
+    with closing(connection.connection.cursor()) as cursor:
+        for start in range(0, len(values), _LOOKUPS_PER_QUERY):
+            some = values[start : start + _LOOKUPS_PER_QUERY]
+            union = " UNION ALL ".join(f"SELECT {at}, {query}" for at in range(len(some)))
+            cursor.execute(union, [part for one in some for part in one])
+            found |= {start + row[0]: row[1:] for row in cursor.fetchall()}
+    return found
+
+
+class Dialect(ABC):
     """The methods that take a connection run within its transaction."""
 
-    def column_type(self, described: DataType) -> str:
-        """For a new table."""
+    @abstractmethod
+    def column_type(self, column: Column) -> str:
+        """For a new column."""
 
+    @abstractmethod
     def engine(self, url: DatabaseUrl) -> Engine:
         """It does not connect yet."""
 
+    def has_database(self, url: DatabaseUrl) -> bool:
+        """False if connecting would create it."""
+        return True
+
+    @abstractmethod
     def begin_creating(self, connection: Connection) -> None:
         """Make other workers wait, so that only one creates the tables."""
 
+    @abstractmethod
+    def limit_lock_wait(self, connection: Connection) -> None:
+        """See `LOCK_WAIT_S`."""
+
+    @abstractmethod
     def columns(self, connection: Connection) -> Sequence[Found]:
         """They cannot change until the transaction ends. Empty if there is no such table."""
 
+    @abstractmethod
+    def unique_indexes(self, connection: Connection) -> Sequence[UniqueIndex]:
+        """They include the primary key."""
+
+    @abstractmethod
     def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
         """None if values go in as they are. `to_utc` is for instants; see `schema.clock_times`.
 
@@ -88,8 +158,52 @@ class Dialect(Protocol):
             TypeError: the type cannot hold the column's values.
         """
 
-    def write(self, connection: Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
-        """Delete keys, then insert or upsert rows. In a keyed table, no key comes twice."""
+    @abstractmethod
+    def retiring_statement(self, column: Found) -> str:
+        """What a user runs so that rows need no value for a NOT NULL column."""
 
-    def blame(self, error: BaseException) -> Blame | None:
-        """What caused an error of the driver. None if it is not the driver's."""
+    @abstractmethod
+    def write(self, connection: Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
+        """Delete keys, then insert or upsert rows in order. In a keyed table, no key comes twice.
+
+        Raises:
+            BadRowError, ConnectorError: a change had no effect.
+        """
+
+    def check_constraints_at_once(self, connection: Connection) -> None:
+        """Have each statement check the constraints that would wait for the commit."""
+        return
+
+    @abstractmethod
+    def class_of(self, error: BaseException) -> ErrorClass | None:
+        """None if the error is not the driver's."""
+
+    @abstractmethod
+    def is_conflict(self, error: BaseException) -> bool:
+        """Whether it says that another row has a unique value."""
+
+    def is_denial(self, error: BaseException | None) -> bool:
+        """Whether it says that the user lacks a right."""
+        return False
+
+    def surviving_errors(self, connection: Connection) -> AbstractContextManager[Any]:
+        """The transaction can go on after an error in this block."""
+        return connection.begin_nested()
+
+    @contextmanager
+    def unless_denied(self, connection: Connection) -> Iterator[None]:
+        """Leave the block without an error if the user lacks a right."""
+        try:
+            with self.surviving_errors(connection):
+                yield
+        except DBAPIError as error:
+            if not self.is_denial(error.orig):
+                raise
+
+    @abstractmethod
+    def has_right(self, connection: Connection, table: str, right: str) -> bool:
+        """`right`: SELECT, INSERT, UPDATE, DELETE, ALTER, or CREATE for a missing table."""
+
+    def diagnose(self, connection: Connection) -> Iterable[Diagnosis]:
+        """Problems that only this kind of database has. It is called after `columns`."""
+        return ()

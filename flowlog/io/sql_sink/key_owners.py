@@ -1,4 +1,4 @@
-"""The table `flowlog_keys`, which holds the owners of `io.equal_keys`. It is a stored format."""
+"""The table `flowlog_keys`, which holds the owners of `io.equal_keys`."""
 
 from __future__ import annotations
 
@@ -11,45 +11,34 @@ import sqlalchemy as sa
 
 from flowlog.io.equal_keys import KeyChange, last_changes
 
-from .dialect import Target
+from .dialect import Dialect, Target
+from .own_tables import KEYS_TABLE, keys_table, with_digests
 
 log: Final = logging.getLogger("flowlog.io")
-
-KEYS_TABLE: Final = "flowlog_keys"
-_KEYS_PER_QUERY: Final = 900
-"""SQLite before 3.32 takes 999 parameters."""
-_NO_PRIVILEGE: Final = "42501"
 
 
 class StoredOwners:
     """Its methods run within the connection's transaction."""
 
-    def __init__(self, connection: sa.Connection, target: Target, sink_id: str) -> None:
+    def __init__(
+        self, connection: sa.Connection, dialect: Dialect, target: Target, sink_id: str
+    ) -> None:
         self._connection, self._name, self._sink_id = connection, target.name, sink_id
         self._is_allowed = True
-        self._table = sa.Table(
-            KEYS_TABLE,
-            sa.MetaData(),
-            sa.Column("digest", sa.Text, primary_key=True),
-            sa.Column("table_name", sa.Text, nullable=False),
-            sa.Column("spelling", sa.Text, nullable=False),
-            schema=target.schema,
-        )
+        self._dialect, self._table = dialect, keys_table(target.schema)
 
     def prepare(self, *, is_new_target: bool) -> None:
         """A user who was set up for the release 02b56778 may lack the privileges. That is a warning."""
         table, connection = self._table, self._connection
-        try:
-            with connection.begin_nested():
-                table.create(connection, checkfirst=True)
-                self._insert({"": ""})
-                self._delete([""])
-                if is_new_target:
-                    connection.execute(table.delete().where(table.c.table_name == self._name))
-        except sa.exc.ProgrammingError as error:
-            if getattr(error.orig, "sqlstate", None) != _NO_PRIVILEGE:
-                raise
-            self._is_allowed = False
+        self._is_allowed = False
+        with self._dialect.unless_denied(connection):
+            table.create(connection, checkfirst=True)
+            self._insert({"": ""})
+            self._delete([""])
+            if is_new_target:
+                connection.execute(table.delete().where(table.c.table_name == self._name))
+            self._is_allowed = True
+        if not self._is_allowed:
             log.warning(
                 "keys such as 10.5 and 10.50, or one instant in two zones, may overwrite each other"
                 " in %s; to have that checked, let the user create, read and change the table %s",
@@ -75,18 +64,16 @@ class StoredOwners:
     def _digest(self, identity: str) -> str:
         return sha256(f"{self._sink_id}\0{self._name}\0{identity}".encode()).hexdigest()[:32]
 
-    def _read(self, digests: Sequence[str]) -> dict[str, str]:
+    def _read(self, digests: list[str]) -> dict[str, str]:
         query = sa.select(self._table.c.digest, self._table.c.spelling)
-        results = (self._connection.execute(query.where(one)) for one in self._matches(digests))
+        results = (
+            self._connection.execute(query.where(one)) for one in with_digests(self._table, digests)
+        )
         return {row[0]: row[1] for result in results for row in result}
 
-    def _delete(self, digests: Sequence[str]) -> None:
-        for condition in self._matches(digests):
+    def _delete(self, digests: list[str]) -> None:
+        for condition in with_digests(self._table, digests):
             self._connection.execute(self._table.delete().where(condition))
-
-    def _matches(self, digests: Sequence[str]) -> list[sa.ColumnElement[bool]]:
-        starts = range(0, len(digests), _KEYS_PER_QUERY)
-        return [self._table.c.digest.in_(digests[at : at + _KEYS_PER_QUERY]) for at in starts]
 
     def _insert(self, owners: Mapping[str, str]) -> None:
         rows = [

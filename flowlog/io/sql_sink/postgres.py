@@ -3,27 +3,26 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import psycopg
 import sqlalchemy as sa
 
 from flowlog.io.columns import Column
+from flowlog.io.error_classes import ErrorClass
+from flowlog.io.postgres_errors import class_of
 from flowlog.io.postgres_types import BASE_TYPE
 from flowlog.io.sql_urls import DatabaseUrl
-from flowlog.schema.model import DataType
 from flowlog.schema.sql import postgres_type
-from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 
-from .dialect import Blame, Convert, Found, Row, Target, listed
+from .dialect import LOCK_WAIT_S, Convert, Dialect, Found, Row, Target, UniqueIndex, listed, quoted
+from .postgres_effects import WriteEffects
 from .postgres_values import postgres_converter
 
 _NAME_BYTES_MAX: Final = 63
 _CREATING_LOCK: Final = int.from_bytes(b"flowlog")
-_ROW_STATES: Final = ("21", "22", "23", "44", "54000", "P0")
-"""Prefixes of SQLSTATE: a key twice, bad data, constraints, a key too long, a trigger's exception."""
-_SETUP_STATES: Final = ("0A", "3F", "42", "54")
 
 _COLUMNS: Final = f"""
 SELECT attname::text, base.spelled,
@@ -31,9 +30,24 @@ SELECT attname::text, base.spelled,
 FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid, {BASE_TYPE}
 WHERE attrelid = to_regclass(%s) AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
+_UNIQUE_INDEXES: Final = """
+SELECT ARRAY(
+        SELECT attname::text FROM generate_series(0, indnkeyatts - 1) AS place
+        JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[place] ORDER BY place
+    ),
+    concat(pg_get_expr(indexprs, indrelid), pg_get_expr(indpred, indrelid)),
+    indisunique, indimmediate
+FROM pg_index WHERE indrelid = to_regclass(%s) AND (indisunique OR indisexclusion)
+"""
+_RIGHTS: Final = {
+    "CREATE": "has_schema_privilege(coalesce(%(schema)s, current_schema()), 'CREATE')",
+    "ALTER": "pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = to_regclass(%(table)s)",
+    "DELETE": "has_table_privilege(%(table)s, 'DELETE')",
+    "TEMPORARY": "has_database_privilege(current_database(), 'TEMPORARY')",
+}
 
 
-class Postgres:
+class Postgres(Dialect):
     """See `Dialect`."""
 
     def __init__(self, target: Target) -> None:
@@ -44,8 +58,8 @@ class Postgres:
         self._target = target
         self._found: list[Found] = []
 
-    def column_type(self, described: DataType) -> str:
-        return postgres_type(described)
+    def column_type(self, column: Column) -> str:
+        return postgres_type(column.type)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
         return sa.create_engine(
@@ -56,6 +70,9 @@ class Postgres:
 
     def begin_creating(self, connection: sa.Connection) -> None:
         _driver(connection).execute("SELECT pg_advisory_xact_lock(%s)", [_CREATING_LOCK])
+
+    def limit_lock_wait(self, connection: sa.Connection) -> None:
+        _driver(connection).execute(f"SET LOCAL lock_timeout = '{LOCK_WAIT_S}s'")
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
         driver, table = _driver(connection), self._target.quoted
@@ -70,35 +87,69 @@ class Postgres:
         self._found = [Found(*row) for row in driver.execute(_COLUMNS, [table])]
         return self._found
 
+    def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
+        rows = _driver(connection).execute(_UNIQUE_INDEXES, [self._target.quoted])
+        return [
+            UniqueIndex([*names, *self._target.names_in(expression)], is_unique and not expression)
+            for names, expression, is_unique, _ in rows
+        ]
+
+    def retiring_statement(self, column: Found) -> str:
+        return f"ALTER TABLE {self._target.quoted} ALTER {quoted(column.name)} DROP NOT NULL"
+
     def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
         return postgres_converter(column, column_type, to_utc)
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         driver, target = _driver(connection), self._target
         table, names, keys = target.quoted, listed(target.names), listed(target.key_names)
+        effects = WriteEffects(driver, target)
+        insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT * FROM"
         if deleted:
             staged = self._stage(driver, keys, deleted)
-            driver.execute(f"DELETE FROM {table} WHERE ({keys}) IN (SELECT * FROM {staged})")
-            driver.execute(f"DELETE FROM {staged}")  # Rows that are all key come here too.
+            done = driver.execute(f"DELETE FROM {table} WHERE ({keys}) IN (SELECT * FROM {staged})")
+            effects.check_deleted(staged, len(deleted) - done.rowcount)
         if rows and target.is_keyed:
             staged = self._stage(driver, names, rows)
-            driver.execute(
-                f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE"
-                f" SELECT * FROM {staged} {target.on_conflict}"
-            )
+            done = driver.execute(f"{insert} {staged} {target.on_conflict}")
+            effects.check_upserted(staged, len(rows) - done.rowcount)
+        elif rows and effects.has_row_security:  # COPY is refused there.
+            done = driver.execute(f"{insert} {self._stage(driver, names, rows)}")
+            effects.check_appended(len(rows) - done.rowcount)
         elif rows:
-            _copy(driver, f"{table} ({names})", rows)
+            effects.check_appended(len(rows) - _copy(driver, f"{table} ({names})", rows))
 
-    def blame(self, error: BaseException) -> Blame | None:
-        if isinstance(error, psycopg.DataError | UnicodeEncodeError):
-            return "row"
-        if not isinstance(error, psycopg.Error):
-            return None
-        if error.sqlstate is None:
-            return "setup" if isinstance(error, psycopg.ProgrammingError) else "passing"
-        if error.sqlstate.startswith(_ROW_STATES):
-            return "row"
-        return "setup" if error.sqlstate.startswith(_SETUP_STATES) else "passing"
+    def check_constraints_at_once(self, connection: sa.Connection) -> None:
+        _driver(connection).execute("SET CONSTRAINTS ALL IMMEDIATE")
+
+    def class_of(self, error: BaseException) -> ErrorClass | None:
+        if isinstance(error, UnicodeEncodeError):
+            return "bad row"
+        return class_of(error) if isinstance(error, psycopg.Error) else None
+
+    def is_conflict(self, error: BaseException) -> bool:
+        return isinstance(error, psycopg.errors.UniqueViolation | psycopg.errors.ExclusionViolation)
+
+    def is_denial(self, error: BaseException | None) -> bool:
+        return isinstance(error, psycopg.errors.InsufficientPrivilege)
+
+    def has_right(self, connection: sa.Connection, table: str, right: str) -> bool:
+        check = _RIGHTS.get(right, f"has_any_column_privilege(%(table)s, '{right}')")
+        names = {"schema": self._target.schema, "table": self._target.in_schema(table)}
+        return _driver(connection).execute(f"SELECT {check}", names).fetchone() == (True,)
+
+    def diagnose(self, connection: sa.Connection) -> Iterator[Diagnosis]:
+        driver, target = _driver(connection), self._target
+        effects = WriteEffects(driver, target)
+        yield from effects.diagnose()
+        stages = target.is_keyed or effects.has_row_security
+        if stages and not self.has_right(connection, target.name, "TEMPORARY"):
+            hint = "grant it TEMPORARY on the database"
+            yield Diagnosis("failed", "the user may not create temporary tables", hint)
+        for names, _, _, is_immediate in driver.execute(_UNIQUE_INDEXES, [target.quoted]):
+            if target.is_keyed and set(names) == set(target.key_names) and not is_immediate:
+                message = f"the key of table {target.quoted} is deferrable, so upserts fail"
+                yield Diagnosis("failed", message, "create the constraint again as NOT DEFERRABLE")
 
     def _stage(self, driver: psycopg.Connection[Any], names: str, rows: Sequence[Row]) -> str:
         """Copy rows into a temporary table, whose name changes with the types of the columns."""
@@ -106,7 +157,7 @@ class Postgres:
         staged = f"pg_temp.flowlog_{digest:08x}"
         driver.execute(
             f"CREATE TEMPORARY TABLE IF NOT EXISTS {staged} ON COMMIT DELETE ROWS"
-            f" AS SELECT {names} FROM {self._target.quoted} WITH NO DATA"
+            f" AS SELECT {names} FROM {self._target.quoted} WITH NO DATA; DELETE FROM {staged}"
         )
         _copy(driver, staged, rows)
         return staged
@@ -118,8 +169,11 @@ def _driver(connection: sa.Connection) -> psycopg.Connection[Any]:
     return driver
 
 
-def _copy(driver: psycopg.Connection[Any], into: str, rows: Sequence[Row]) -> None:
-    with driver.cursor() as cursor, cursor.copy(f"COPY {into} FROM STDIN") as copy:
-        write = copy.write_row
-        for row in rows:
-            write(row)
+def _copy(driver: psycopg.Connection[Any], into: str, rows: Sequence[Row]) -> int:
+    """Return how many rows the server has stored."""
+    with driver.cursor() as cursor:
+        with cursor.copy(f"COPY {into} FROM STDIN") as copy:
+            write = copy.write_row
+            for row in rows:
+                write(row)
+        return cursor.rowcount

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import struct
 from dataclasses import replace
-from datetime import datetime, time, timedelta
-from decimal import Decimal
 from functools import partial
 from typing import Final
 
@@ -18,6 +16,7 @@ from flowlog.schema.model import enum_value
 from flowlog.schema.sql import POSTGRES_HOLDERS, split_sizes
 
 from .dialect import Convert
+from .exact_values import as_double, with_length, with_scale, with_second_digits, with_zone
 
 _REAL_MAX: Final = 3.4028235e38
 _COLLECTIONS: Final = ("list", "set")
@@ -36,15 +35,15 @@ def postgres_converter(column: Column, column_type: str, to_utc: Convert) -> Con
     elif kind == "datetime":  # A column without a zone ignores the offset.
         steps.append(to_utc if has_zone else in_utc)
     elif kind == "time":
-        steps.append(partial(_with_zone, has_zone))
+        steps.append(partial(with_zone, has_zone))
     elif base == "real":
         steps.append(_as_real)
     elif base == "double precision" and column.type.kind == "union":
-        steps.append(_as_double)
+        steps.append(as_double)
     if sizes and kind in ("datetime", "time", "duration"):
-        steps.append(partial(_with_second_digits, sizes[-1]))
+        steps.append(partial(with_second_digits, sizes[-1]))
     elif sizes:
-        steps.append(partial(_with_scale if base == "numeric" else _with_length, sizes[-1]))
+        steps.append(partial(with_scale if base == "numeric" else with_length, sizes[-1]))
     return (lambda value: steps[1](steps[0](value))) if steps[1:] else next(iter(steps), None)
 
 
@@ -73,35 +72,3 @@ def _as_real(value: float) -> float:
         ):
             raise ValueError(f"{value} would be rounded to the 32 bits of a real")
     return float(value)
-
-
-def _as_double(value: float) -> float:
-    if isinstance(value, int) and float(value) != value:
-        raise ValueError(f"{value} would be rounded")
-    return float(value)
-
-
-def _with_length(length: int, value: object) -> object:
-    if len(str(value)) > length:
-        raise ValueError(f"the text has more than {length} characters")
-    return value
-
-
-def _with_scale(scale: int, value: object) -> object:
-    _, digits, exponent = Decimal(str(value)).as_tuple()
-    if isinstance(exponent, int) and exponent < -scale and any(digits[exponent + scale :]):
-        raise ValueError(f"{value} would be rounded to {scale} decimal places")
-    return value
-
-
-def _with_second_digits(count: int, value: datetime | time | timedelta) -> object:
-    fraction = value.microseconds if isinstance(value, timedelta) else value.microsecond
-    if fraction % 10 ** (6 - count):
-        raise ValueError(f"{value} would be rounded to {count} decimal places")
-    return value
-
-
-def _with_zone(has_zone: bool, value: time) -> time:
-    if (value.tzinfo is not None) != has_zone:
-        raise ValueError(f"{value} {'has no' if has_zone else 'would lose its'} time zone")
-    return value

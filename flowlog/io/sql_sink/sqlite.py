@@ -6,21 +6,25 @@ Source: https://www.sqlite.org/datatype3.html, section 3.
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from decimal import Decimal
 from math import isfinite, isnan
+from pathlib import Path
 from typing import Final
 
 import sqlalchemy as sa
 
 from flowlog.io.columns import Column
+from flowlog.io.error_classes import ErrorClass
 from flowlog.io.sql_urls import DatabaseUrl
-from flowlog.schema.model import DataType, Kind
+from flowlog.schema.model import Kind
 from flowlog.schema.sql import sqlite_type
+from flowlog.streams.connectors.protocols import BadRowError, ConnectorError
 
-from .dialect import Blame, Convert, Found, Row, Target, listed, quoted
+from .dialect import Convert, Dialect, Found, Row, Target, UniqueIndex, listed, quoted
 
 log: Final = logging.getLogger("flowlog.io")
 
@@ -46,11 +50,30 @@ _HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
     "json": ("text",),
 }
 """Besides "blob", which changes nothing."""
-_ROW_CODES: Final = (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG)
-_SETUP_CODES: Final = (
-    *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY),
-    *(sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT),
-)
+_CLASSES: Final[Mapping[int, ErrorClass]] = {
+    sqlite3.SQLITE_ABORT: "retry",
+    sqlite3.SQLITE_BUSY: "retry",
+    sqlite3.SQLITE_LOCKED: "retry",
+    sqlite3.SQLITE_NOMEM: "retry",
+    sqlite3.SQLITE_INTERRUPT: "retry",
+    sqlite3.SQLITE_IOERR: "retry",
+    sqlite3.SQLITE_FULL: "retry",
+    sqlite3.SQLITE_PROTOCOL: "retry",
+    sqlite3.SQLITE_SCHEMA: "retry",
+    sqlite3.SQLITE_TOOBIG: "bad row",
+    sqlite3.SQLITE_CONSTRAINT: "bad row",
+    sqlite3.SQLITE_MISMATCH: "bad row",
+}
+"""By primary result code. Any other stops the sink. Source: https://www.sqlite.org/rescode.html."""
+_CONFLICTS: Final = sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY
+_UNIQUE_INDEXES: Final = """
+SELECT name, partial, sql FROM pragma_index_list(?) LEFT JOIN sqlite_master USING (name)
+WHERE "unique" AND origin <> 'pk'
+"""
+_TRIGGERS: Final = """
+SELECT 1 FROM sqlite_master t JOIN sqlite_master owner ON owner.name = t.tbl_name COLLATE NOCASE
+WHERE t.type = 'trigger' AND owner.type = 'table' AND owner.name = ? COLLATE NOCASE
+"""
 
 
 def _number(value: float) -> float:
@@ -90,14 +113,14 @@ _CONVERTERS: Final[Mapping[Kind, Convert]] = {
 }
 
 
-class Sqlite:
+class Sqlite(Dialect):
     """See `Dialect`."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
 
-    def column_type(self, described: DataType) -> str:
-        return sqlite_type(described)
+    def column_type(self, column: Column) -> str:
+        return sqlite_type(column.type)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
         """Each transaction takes the write lock at once. The driver would begin none before DDL."""
@@ -107,8 +130,18 @@ class Sqlite:
         sa.event.listen(engine, "begin", lambda one: one.exec_driver_sql("BEGIN IMMEDIATE"))
         return engine
 
+    def has_database(self, url: DatabaseUrl) -> bool:
+        """Raises ConnectorError if the file is missing, and cannot be created."""
+        path = Path((sa.make_url(url.with_scheme("sqlite")).database or "").removeprefix("file:"))
+        if not (path.exists() or os.access(path.parent, os.W_OK)):
+            raise ConnectorError(f"{url}: the folder {path.parent} is missing or read-only")
+        return path.exists()
+
     def begin_creating(self, connection: sa.Connection) -> None:
         """The transaction has the write lock already."""
+
+    def limit_lock_wait(self, connection: sa.Connection) -> None:
+        """The driver limits every wait to 5 s."""
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
         rows = connection.exec_driver_sql(
@@ -117,6 +150,22 @@ class Sqlite:
             (self._target.name,),
         )
         return [Found(*row) for row in rows]
+
+    def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
+        run, table = connection.exec_driver_sql, (self._target.name,)
+        primary = run("SELECT name FROM pragma_table_info(?) WHERE pk", table).scalars().all()
+        indexes = [UniqueIndex(primary, True)] if primary else []
+        for name, is_partial, text in run(_UNIQUE_INDEXES, table).all():
+            names = run("SELECT name FROM pragma_index_info(?)", (name,)).scalars().all()
+            is_plain = None not in names and not is_partial
+            indexes.append(
+                UniqueIndex(names if is_plain else self._target.names_in(text), is_plain)
+            )
+        return indexes
+
+    def retiring_statement(self, column: Found) -> str:
+        """SQLite cannot change a column."""
+        return f"ALTER TABLE {self._target.quoted} DROP COLUMN {quoted(column.name)}"
 
     def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
         matches = (one for part, one in _AFFINITIES.items() if part in column_type.upper())
@@ -141,20 +190,38 @@ class Sqlite:
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         target, driver = self._target, connection.connection.driver_connection
         assert driver is not None
+        # Only a trigger can skip a row. The triggers of a view report no rows at all.
+        may_skip = driver.execute(_TRIGGERS, (target.name,)).fetchall()
         if deleted:
             matches = " AND ".join(f"{quoted(name)} = ?" for name in target.key_names)
             driver.executemany(f"DELETE FROM {target.quoted} WHERE {matches}", deleted)
+            if may_skip and any(self._has_row(driver, key) for key in deleted):
+                raise BadRowError(f"a trigger of table {target.quoted} has skipped the delete")
         # OR ABORT overrides a table's own ON CONFLICT IGNORE, which would drop rows.
         insert = f"INSERT OR ABORT INTO {target.quoted} ({listed(target.names)})"
         insert += f" VALUES ({', '.join('?' * len(target.names))})"
-        driver.executemany(f"{insert} {target.on_conflict}" if target.is_keyed else insert, rows)
+        statement = f"{insert} {target.on_conflict}" if target.is_keyed else insert
+        is_short = driver.executemany(statement, rows).rowcount < len(rows) and may_skip
+        if is_short and not all(target.is_keyed and self._has_row(driver, row) for row in rows):
+            raise BadRowError(f"a trigger of table {target.quoted} has skipped the row")
 
-    def blame(self, error: BaseException) -> Blame | None:
+    def class_of(self, error: BaseException) -> ErrorClass | None:
         if isinstance(error, OverflowError | UnicodeEncodeError):
-            return "row"
+            return "bad row"
         if not isinstance(error, sqlite3.Error):
             return None
-        code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
-        if code in _ROW_CODES:
-            return "row"
-        return "setup" if code in _SETUP_CODES else "passing"
+        return _CLASSES.get(getattr(error, "sqlite_errorcode", 0) & 0xFF, "stop")
+
+    def is_conflict(self, error: BaseException) -> bool:
+        return getattr(error, "sqlite_errorcode", 0) in _CONFLICTS
+
+    def has_right(self, connection: sa.Connection, table: str, right: str) -> bool:
+        """A write also needs a journal in the file's folder."""
+        path = Path(connection.exec_driver_sql("PRAGMA database_list").all()[0][2])
+        return right == "SELECT" or (os.access(path, os.W_OK) and os.access(path.parent, os.W_OK))
+
+    def _has_row(self, driver: sqlite3.Connection, start: Row) -> bool:
+        """Whether a row has these values in its first columns."""
+        same = " AND ".join(f"{quoted(name)} IS ?" for name in self._target.names[: len(start)])
+        query = f"SELECT 1 FROM {self._target.quoted} WHERE {same}"
+        return bool(driver.execute(query, start).fetchall())

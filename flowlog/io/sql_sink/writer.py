@@ -1,21 +1,18 @@
-"""Creates a sink's tables, and writes each batch with its offset in one transaction.
-
-The table `flowlog_offsets` is a stored format. A row whose `sink` begins with "checksum of" has a
-`SinkBatch.checksum` in place of an offset.
-"""
+"""Creates a sink's tables, and writes each batch with its offset in one transaction."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from typing import Any, Final
 
 import sqlalchemy as sa
 
+from flowlog.base.logs import RARELY
 from flowlog.io.columns import Column
 from flowlog.io.equal_keys import KeyChange
 from flowlog.io.sql_urls import DatabaseUrl
-from flowlog.schema.clock_times import in_utc, local_in_utc
 from flowlog.streams.connectors.protocols import (
     BadRowError,
     ConnectorError,
@@ -24,12 +21,19 @@ from flowlog.streams.connectors.protocols import (
     SinkRun,
 )
 
-from .dialect import Convert, Dialect, Found, Row, Target
+from .connecting import connected, translated
+from .dialect import Convert, Dialect, Found, Row, Target, quoted
 from .key_owners import StoredOwners
+from .offsets import FORMAT_MARK, StoredOffsets
+from .own_tables import POSTPONED_TABLE, exists
+from .postponed import StoredPostponed
+from .table_checks import check_key, columns_to_add, converters_for
+from .unique_values import OrderedUpsert
 
-OFFSETS_TABLE: Final = "flowlog_offsets"
-_FORMAT_ROW: Final = {"sink": "flowlog format 2", "partition": -1, "next_offset": 0}
-"""A table that has offsets without this row was written by the release 02b56778."""
+log: Final = logging.getLogger("flowlog.io")
+
+_Changes = Sequence[tuple[Row, Row | None]]
+"""Keys with their rows, or with None to delete them. They are not converted yet."""
 
 
 class _NamedType(sa.types.UserDefinedType[Any]):
@@ -47,35 +51,14 @@ def open_writer(
     url: DatabaseUrl, target: Target, dialect: Dialect, run: SinkRun
 ) -> Iterator[SqlWriter]:
     """Connect, create what is missing, and check what is there."""
-    with ExitStack() as stack:
-        with _translated(url, dialect):
-            engine = dialect.engine(url)
-            stack.callback(engine.dispose)
-            connection = stack.enter_context(engine.connect())
-            writer = SqlWriter(url, target, dialect, connection, run.id)
-            writer.prepare(may_be_gone=run.is_resync)
+    with connected(url, dialect) as connection:
+        writer = SqlWriter(url, target, dialect, connection, run.id)
+        writer.prepare(may_be_gone=run.is_resync)
         yield writer
 
 
-@contextmanager
-def _translated(url: DatabaseUrl, dialect: Dialect) -> Iterator[None]:
-    """Turn a driver's errors into those that the worker knows."""
-    try:
-        yield
-    except Exception as error:
-        cause = getattr(error, "orig", None) or error
-        match dialect.blame(cause):
-            case "row":
-                raise BadRowError(url.text_of(cause)) from None
-            case "setup":
-                raise ConnectorError(f"{url}: {url.text_of(cause)}") from None
-            case "passing":
-                raise ConnectionError(f"{url}: {url.text_of(cause)}") from None
-        raise
-
-
 class SqlWriter:
-    """An open sink."""
+    """An open sink: a `RepairableWriter` and a `PostponingWriter`."""
 
     def __init__(
         self,
@@ -89,19 +72,12 @@ class SqlWriter:
         self._target = target
         self._dialect = dialect
         self._connection = connection
-        self._owner = {"sink": sink_id, "table_name": target.name}
-        self._checksum_owner = self._owner | {"sink": f"checksum of {sink_id}"}
-        self._offsets = sa.Table(
-            OFFSETS_TABLE,
-            sa.MetaData(),
-            sa.Column("sink", sa.Text, primary_key=True),
-            sa.Column("table_name", sa.Text, primary_key=True),
-            sa.Column("partition", sa.Integer, primary_key=True, autoincrement=False),
-            sa.Column("next_offset", sa.BigInteger, nullable=False),
-            schema=target.schema,
-        )
+        self._offsets = StoredOffsets(connection, target, sink_id)
+        self._postponed = StoredPostponed(connection, dialect, target, sink_id)
         checks_keys = target.is_keyed and target.layout.may_have_equal_keys
-        self._key_owners = StoredOwners(connection, target, sink_id) if checks_keys else None
+        self._key_owners = (
+            StoredOwners(connection, dialect, target, sink_id) if checks_keys else None
+        )
         self._is_legacy = False
         self._found: Sequence[Found] | None = None
         self._converters: list[tuple[int, Convert]] = []
@@ -109,52 +85,59 @@ class SqlWriter:
 
     def prepare(self, *, may_be_gone: bool) -> None:
         """Raises ConnectorError if the table is gone, or does not fit the rows."""
-        connection, target = self._connection, self._target
-        with connection.begin():
+        connection, offsets = self._connection, self._offsets
+        with self._transaction():
             self._dialect.begin_creating(connection)
-            self._offsets.create(connection, checkfirst=True)
-            if may_be_gone and self._read(self._owner) and not self._has_table():
+            has_offsets_table, has_table = exists(connection, offsets.table), self._has_table()
+            is_new = not (has_table or (has_offsets_table and offsets.read()))
+            if may_be_gone and not (is_new or has_table):
                 return
-            is_new = not (self._read(self._owner) or self._has_table())
-            if is_new:
-                self._new_table().create(connection)
-            self._is_legacy = not self._claim_format(is_new)
-            self._check_columns()
+            self._is_legacy = not is_new and has_offsets_table and offsets.is_legacy()
+            # The checks come before any change, because MySQL cannot roll back DDL.
+            added = [] if is_new else self._check_table()
+            if not has_offsets_table:
+                offsets.table.create(connection)
+            if not self._is_legacy:
+                offsets.mark(FORMAT_MARK)
             if self._key_owners:
                 self._key_owners.prepare(is_new_target=is_new)
-            if target.is_keyed and set(target.key_names) not in self._unique_keys():
-                raise ConnectorError(
-                    f"table {target.quoted} has no primary key or unique index on"
-                    f" ({', '.join(target.key_names)})",
-                    hint="add one, or name the columns of its primary key with key=",
-                )
+            if is_new:
+                self._new_table().create(connection)
+            statements = list(map(self._add_column, added))
+            self._check_columns()
+        if not has_offsets_table:
+            log.info("created table %s in %s", offsets.table.name, self._url)
+        if is_new:
+            log.info("created table %s in %s", self._target.quoted, self._url)
+        for statement in statements:
+            log.info("ran %s in %s", statement, self._url)
 
     def stored_offsets(self) -> Mapping[int, int]:
-        with _translated(self._url, self._dialect), self._connection.begin():
-            return self._read(self._owner)
+        with self._transaction():
+            return self._offsets.read()
 
     def stored_checksums(self) -> Mapping[int, int]:
-        with _translated(self._url, self._dialect), self._connection.begin():
-            return self._read(self._checksum_owner)
+        with self._transaction():
+            return self._offsets.checksums()
 
     def may_start_over(self) -> bool:
-        own = {one["sink"] for one in (self._owner, self._checksum_owner, _FORMAT_ROW)}
-        with _translated(self._url, self._dialect), self._connection.begin():
-            return self._sinks_of_table() <= own or not (self._has_table() and self._has_rows())
+        with self._transaction():
+            return not (self._offsets.has_other_sinks() and self._has_table() and self._has_rows())
 
     def start_over(self, offsets: Mapping[int, int]) -> None:
         connection, table = self._connection, self._new_table()
-        with _translated(self._url, self._dialect), connection.begin():
+        with self._transaction():
             # The offsets come first: their locks wait for the batches that workers are writing.
             for partition, offset in offsets.items():
-                self._put(self._owner, partition, offset)
-                self._put(self._checksum_owner, partition, 0)
-            if not self._has_table():
-                table.create(connection)
-                self._claim_format(is_new=True)
-            connection.execute(table.delete())
+                self._offsets.replace(partition, offset)
+            self._postponed.delete([one.digest for one in self._postponed.lock_all()])
             if self._key_owners:
                 self._key_owners.prepare(is_new_target=True)
+            if not self._has_table():  # It comes last, because MySQL commits here.
+                self._offsets.mark(FORMAT_MARK)
+                table.create(connection)
+                return
+            connection.execute(table.delete())
             if self._has_rows():
                 raise ConnectorError(
                     f"table {self._target.quoted} still has rows after a DELETE",
@@ -162,27 +145,80 @@ class SqlWriter:
                 )
 
     def write(self, batch: SinkBatch) -> None:
-        with _translated(self._url, self._dialect), self._connection.begin():
+        with self._transaction(has_rows=True):
             self._check_columns()
-            self._move_offset(batch)
-            self._put(self._checksum_owner, batch.partition, batch.checksum)
-            self._dialect.write(self._connection, *self._net_changes(batch.rows))
+            self._offsets.move(batch)
+            if self._target.is_keyed:
+                self._dialect.write(self._connection, *self._split(self._take_changes(batch)))
+            else:
+                rows = list(map(self._target.layout.tuple_of, batch.rows))
+                self._dialect.write(self._connection, self._converted(rows), ())
 
-    def _claim_format(self, is_new: bool) -> bool:
-        """Add `_FORMAT_ROW` unless the table has older rows. Returns whether it is there."""
-        offsets, name = self._offsets, self._target.name
-        sinks = self._sinks_of_table()
-        if _FORMAT_ROW["sink"] in sinks:
+    def write_or_postpone(self, batch: SinkBatch, records: Sequence[bytes]) -> None:
+        layout, digest = self._target.layout, self._postponed.digest
+        digests = (digest(layout.tuple_of(row)[: layout.key_count]) for row in batch.rows)
+        last_records = dict(zip(digests, records, strict=False))
+        may_postpone = bool(records) and self._may_postpone()
+        with self._transaction(has_rows=True):
+            self._check_columns()
+            self._offsets.move(batch)
+            changes = self._take_changes(batch)
+            rows, deleted = self._split(changes)
+            self._dialect.write(self._connection, (), deleted)
+            refused = self._write_what_fits(rows)
+            if refused and not may_postpone:
+                raise BadRowError(refused[min(refused)])
+            keys = [digest(key) for key, row in changes if row is not None]
+            self._postponed.add(batch, {keys[at]: last_records[keys[at]] for at in refused})
+
+    def retry_postponed(self, row_of: Callable[[bytes], SinkRow]) -> Mapping[bytes, str]:
+        entries, rows, left = [], {}, {}
+        try:
+            with self._transaction(has_rows=True):
+                self._check_columns()
+                if not (entries := self._postponed.lock_all()):
+                    return {}
+                offsets, tuple_of = self._offsets.read(), self._target.layout.tuple_of
+                for one in entries:
+                    try:
+                        if offsets.get(one.partition) != one.next_offset:
+                            raise BadRowError("the row was postponed, and may be out of date")
+                        if (row := row_of(one.record)).value is not None:
+                            [rows[one.record]] = self._converted([tuple_of(row)])
+                    except BadRowError as error:
+                        left[one.record] = str(error)
+                records, refused = list(rows), self._write_what_fits(list(rows.values()))
+                left |= {records[at]: reason for at, reason in refused.items()}
+                self._postponed.delete([one.digest for one in entries if one.record not in left])
+        except BadRowError as error:  # The commit is refused, as for a deferred foreign key.
+            return {one.record: str(error) for one in entries}
+        return left
+
+    def discard_postponed(self, records: Collection[bytes]) -> None:
+        with self._transaction():
+            entries = self._postponed.lock_all()
+            self._postponed.delete([one.digest for one in entries if one.record in records])
+
+    @contextmanager
+    def _transaction(self, *, has_rows: bool = False) -> Iterator[None]:
+        with translated(self._url, self._dialect, has_rows=has_rows), self._connection.begin():
+            yield
+
+    def _may_postpone(self) -> bool:
+        with self._transaction(), self._dialect.unless_denied(self._connection):
+            self._postponed.prepare()
             return True
-        if sinks and not is_new:
-            return False
-        self._connection.execute(offsets.insert().values({**_FORMAT_ROW, "table_name": name}))
-        return True
+        log.warning(
+            "a row of %s cannot wait until another row gives up a unique value; to allow that, let"
+            " the user create, read and change the table %s",
+            self._target.quoted,
+            POSTPONED_TABLE,
+            extra=RARELY,
+        )
+        return False
 
-    def _sinks_of_table(self) -> set[str]:
-        columns = self._offsets.c
-        query = sa.select(columns.sink).where(columns.table_name == self._target.name)
-        return set(self._connection.scalars(query))
+    def _write_what_fits(self, rows: Sequence[Row]) -> dict[int, str]:
+        return OrderedUpsert(self._connection, self._dialect, self._target, rows).run()
 
     def _has_table(self) -> bool:
         return sa.inspect(self._connection).has_table(self._target.name, self._target.schema)
@@ -193,7 +229,7 @@ class SqlWriter:
 
     def _new_table(self) -> sa.Table:
         target, type_of = self._target, self._dialect.column_type
-        types = {one.name: _NamedType(type_of(one.type)) for one in target.layout.columns}
+        types = {one.name: _NamedType(type_of(one)) for one in target.layout.columns}
         columns = [
             sa.Column(one.name, types[one.name], primary_key=True, autoincrement=False, quote=True)
             if one.is_key and target.is_keyed
@@ -202,74 +238,54 @@ class SqlWriter:
         ]
         return sa.Table(target.name, sa.MetaData(), *columns, schema=target.schema, quote=True)
 
-    def _unique_keys(self) -> list[set[Any]]:
-        inspector, at = sa.inspect(self._connection), (self._target.name, self._target.schema)
-        return [
-            set(inspector.get_pk_constraint(*at)["constrained_columns"]),
-            *(set(one["column_names"]) for one in inspector.get_unique_constraints(*at)),
-            *(set(one["column_names"]) for one in inspector.get_indexes(*at) if one["unique"]),
-        ]
+    def _check_table(self) -> list[Column]:
+        """Return the columns to add."""
+        target, dialect = self._target, self._dialect
+        self._found = dialect.columns(self._connection)
+        added = columns_to_add(target, self._found)
+        self._converters = converters_for(
+            target, dialect, self._found, is_legacy=self._is_legacy, added=added
+        )
+        check_key(target, dialect.unique_indexes(self._connection))
+        return added
+
+    def _add_column(self, column: Column) -> str:
+        """Return the statement."""
+        definition = f"{quoted(column.name)} {self._dialect.column_type(column)}"
+        statement = f"ALTER TABLE {self._target.quoted} ADD COLUMN {definition}"
+        self._dialect.limit_lock_wait(self._connection)
+        with closing(self._connection.connection.cursor()) as cursor:
+            cursor.execute(statement)
+        return statement
 
     def _check_columns(self) -> None:
         """Runs for each batch: a column that was narrowed meanwhile would round without an error."""
         found = self._dialect.columns(self._connection)
         if found != self._found:
-            self._converters = _converters(self._target, self._dialect, found, self._is_legacy)
+            self._converters = converters_for(
+                self._target, self._dialect, found, is_legacy=self._is_legacy
+            )
             self._found = found
 
-    def _rows_of(self, owner: Mapping[str, str]) -> list[sa.ColumnElement[bool]]:
-        return [self._offsets.c[name] == value for name, value in owner.items()]
-
-    def _read(self, owner: Mapping[str, str]) -> dict[int, int]:
-        columns = self._offsets.c
-        query = sa.select(columns.partition, columns.next_offset).where(*self._rows_of(owner))
-        return {row[0]: row[1] for row in self._connection.execute(query)}
-
-    def _put(self, owner: Mapping[str, str], partition: int, number: int) -> None:
-        offsets, execute = self._offsets, self._connection.execute
-        update = offsets.update().where(*self._rows_of(owner), offsets.c.partition == partition)
-        if not execute(update.values(next_offset=number)).rowcount:
-            execute(offsets.insert().values(**owner, partition=partition, next_offset=number))
-
-    def _move_offset(self, batch: SinkBatch) -> None:
-        """Compare and set. It also locks the offset against other workers."""
-        offsets, execute = self._offsets, self._connection.execute
-        if batch.stored_offset is None:
-            row = {"partition": batch.partition, "next_offset": batch.next_offset}
-            try:
-                execute(offsets.insert().values(self._owner | row))
-                return
-            except sa.exc.IntegrityError:
-                pass
-        else:
-            update = offsets.update().where(
-                *self._rows_of(self._owner),
-                offsets.c.partition == batch.partition,
-                offsets.c.next_offset == batch.stored_offset,
-            )
-            if execute(update.values(next_offset=batch.next_offset)).rowcount == 1:
-                return
-        raise RuntimeError(f"another worker has written partition {batch.partition}")
-
-    def _net_changes(self, rows: Sequence[SinkRow]) -> tuple[Sequence[Row], Sequence[Row]]:
-        """The rows to write and the keys to delete. Of a table, only each key's last change counts."""
+    def _take_changes(self, batch: SinkBatch) -> _Changes:
+        """Each key's last change, which replaces a postponed row of that key."""
         tuple_of, key_count = self._target.layout.tuple_of, self._target.layout.key_count
-        if not self._target.is_keyed:
-            return self._converted(list(map(tuple_of, rows))), []
+        rows = batch.rows
         tuples = list(map(tuple_of, rows))
         keys = [one[:key_count] for one in tuples]
         values = [None if row.value is None else one for row, one in zip(rows, tuples, strict=True)]
         if any(None in key for key in keys):
             raise BadRowError("a part of the key is None")
+        self._postponed.supersede(batch, keys)
         if self._key_owners:
             changes = list(map(KeyChange.of, keys, self._converted(keys), values))
-            last = [(one.key, one.row) for one in self._key_owners.claim(changes)]
-        else:
-            last = list(dict(zip(keys, values, strict=True)).items())
-        deleted = [key for key, one in last if one is None]
-        return self._converted([one for _, one in last if one is not None]), self._converted(
-            deleted
-        )
+            return [(one.key, one.row) for one in self._key_owners.claim(changes)]
+        return list(dict(zip(keys, values, strict=True)).items())
+
+    def _split(self, changes: _Changes) -> tuple[Sequence[Row], Sequence[Row]]:
+        """The rows to write and the keys to delete."""
+        rows = [row for _, row in changes if row is not None]
+        return self._converted(rows), self._converted([key for key, row in changes if row is None])
 
     def _converted(self, rows: Sequence[Row]) -> Sequence[Row]:
         if not (rows and self._converters):
@@ -282,53 +298,3 @@ class SqlWriter:
                 except (ValueError, OverflowError) as error:
                     raise BadRowError(f"column {self._target.names[at]!r}: {error}") from None
         return list(zip(*columns, strict=True))
-
-
-def _converters(
-    target: Target, dialect: Dialect, found: Sequence[Found], is_legacy: bool
-) -> list[tuple[int, Convert]]:
-    """Raises ConnectorError unless the table has a fitting column for each of the sink's."""
-    table = f"table {target.quoted}"
-    if not found:
-        raise ConnectorError(
-            f"{table} is gone, but {OFFSETS_TABLE} says that rows were written to it",
-            hint="restore it, or write it anew with flowlog sink resync",
-        )
-    types, converters = {one.name: one.type for one in found}, []
-    for at, column in enumerate(target.layout.columns):
-        needed = dialect.column_type(column.type)
-        if column.name not in types:
-            raise ConnectorError(
-                f"{table} has no column {column.name!r}",
-                hint="if the field was renamed, rename the column too;"
-                f" otherwise add it with the type {needed}"
-                + (", or name the key's column with key=" if column.is_key else ""),
-            )
-        try:
-            convert = _converter(dialect, column, types[column.name], is_legacy)
-        except TypeError:
-            raise ConnectorError(
-                f"column {column.name!r} of {table} is {types[column.name]}, which cannot hold"
-                f" {column.kind} values exactly",
-                hint=f"change its type to {needed}",
-            ) from None
-        if convert is not None:
-            converters.append((at, convert))
-    for one in found:
-        if one.is_required and one.name not in target.names:
-            raise ConnectorError(
-                f"column {one.name!r} of {table} needs a value, but the rows have no such field",
-                hint="give it a default, or allow NULL",
-            )
-    return converters
-
-
-def _converter(
-    dialect: Dialect, column: Column, column_type: str, is_legacy: bool
-) -> Convert | None:
-    """A text column may fit both forms of a column. It then keeps the form that its rows have."""
-    first, second = (column.legacy(), column) if is_legacy else (column, column.legacy())
-    to_utc = local_in_utc if is_legacy else in_utc
-    with suppress(TypeError):
-        return dialect.converter(first, column_type, to_utc)
-    return dialect.converter(second, column_type, to_utc)

@@ -1,12 +1,58 @@
-"""One PostgreSQL for a module, and an empty database in it for each test."""
+"""One server of each kind for a module, and an empty database in it for each test."""
 
+import sqlite3
+from functools import partial
 from uuid import uuid4
 
 import psycopg
 import pytest
 
-from tests.io.databases.database import Database
+from tests.io.databases.database import Database, MySqlDatabase
+from tests.servers.mariadb import MariaDbServer
 from tests.servers.postgres import PostgresServer
+
+MYSQLS = [
+    pytest.param("mariadb", marks=pytest.mark.servers),
+    pytest.param("mysql", marks=pytest.mark.slow),
+]
+
+
+@pytest.fixture(params=["lite", pytest.param("pg", marks=pytest.mark.servers), *MYSQLS])
+def db(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture(params=MYSQLS)
+def my(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def lite(tmp_path):
+    path = tmp_path / "shop.db"
+    return Database(f"sqlite:///{path}", partial(sqlite3.connect, path, isolation_level=None))
+
+
+@pytest.fixture(scope="module")
+def mariadb_server():
+    with MariaDbServer() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def mysql_server():
+    with MariaDbServer(is_mysql=True) as server:
+        yield server
+
+
+@pytest.fixture
+def mariadb(mariadb_server):
+    return MySqlDatabase(mariadb_server)
+
+
+@pytest.fixture
+def mysql(mysql_server):
+    return MySqlDatabase(mysql_server)
 
 
 @pytest.fixture(scope="module")

@@ -1,8 +1,7 @@
-"""`fl.io.sql` against SQLite and a real PostgreSQL."""
+"""`fl.io.sql` against SQLite, and a real PostgreSQL, MariaDB and MySQL."""
 
 import enum
 import random
-import sqlite3
 import traceback
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -16,7 +15,8 @@ import pytest
 import flowlog as fl
 from flowlog.base.ports import free_ports
 from flowlog.errors import ConfigError
-from tests.io.databases.database import Database
+from tests.io.databases.database import Database, MySqlDatabase
+from tests.io.databases.sinking import batch, opened, problems, write
 
 NOON = datetime(2026, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)
 
@@ -42,38 +42,6 @@ class Everything:
     note: str | None
 
 
-@pytest.fixture
-def lite(tmp_path):
-    path = tmp_path / "shop.db"
-    return Database(f"sqlite:///{path}", partial(sqlite3.connect, path, isolation_level=None))
-
-
-@pytest.fixture(params=["lite", pytest.param("pg", marks=pytest.mark.servers)])
-def db(request):
-    return request.getfixturevalue(request.param)
-
-
-def opened(db, value_type=int, *, key_type=str, is_table=True, table="t", **options):
-    run = fl.io.SinkRun(
-        id="app/sink/1",
-        topic="topic",
-        partitions=[0],
-        key_type=key_type,
-        value_type=value_type,
-        is_table=is_table,
-    )
-    return fl.io.sql(db.url, table=table, **options).open(run)
-
-
-def batch(pairs, stored=None):
-    rows = [fl.io.SinkRow(key, value, 0, 0, ()) for key, value in pairs]
-    return fl.io.SinkBatch(0, rows, stored, (stored or 0) + 1)
-
-
-def write(writer, *pairs):
-    writer.write(batch(pairs, writer.stored_offsets().get(0)))
-
-
 @pytest.mark.parametrize("is_table", [True, False])
 def test_each_kind_of_value_arrives_exactly(db, is_table):
     text, price = "a\t\\N\n'é", Decimal("12345678901234567890.123456789")
@@ -85,6 +53,9 @@ def test_each_kind_of_value_arrives_exactly(db, is_table):
     if db.url.startswith("sqlite"):
         texts = [str(one).removesuffix("+00:00") for one in typed]
         expected = ("007", *first, *texts, "red", "[1]", None)
+    elif isinstance(db, MySqlDatabase):
+        times = timedelta(hours=12, microseconds=123456), NOON.replace(tzinfo=None)
+        expected = ("007", *first, *typed[:2], *times, str(typed[-1]), "red", "[1]", None)
     assert db.sql("SELECT * FROM t") == [expected]
 
 
@@ -147,7 +118,96 @@ def _refuses(db, column, value_type, good, bad):
     ids=ascii,
 )
 def test_a_refused_row_stores_nothing(db, case):
+    if (
+        isinstance(db, MySqlDatabase) and case[3] == "a\0b"
+    ):  # It keeps NUL, but its text is Latin-1.
+        case = (*case[:3], "\N{SNOWMAN}")
     _refuses(db, *case)
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("smallint", int, 1, 40_000),
+        ("int unsigned", int, 1, -1),
+        ("bigint", int, 1, 1.5),
+        ("varchar(2)", str, "ab", "ab "),
+        ("char(5)", str, "ab", "ab "),
+        ("char(2)", str, "ab", "abc"),
+        ("tinytext", str, "a ", "a" * 255 + " "),
+        ("longtext", str, "a" * 300_000, "a" * 3_000_000),
+        ("enum('it''s', 'b')", str, "it's", "B"),
+        ("binary(2)", bytes, b"ab", b"a"),
+        ("decimal(5,2)", Decimal, Decimal("1.500"), Decimal("1.505")),
+        ("decimal(5,2)", Decimal, Decimal("1E+2"), Decimal("NaN")),
+        ("double", float, 5e-324, float("inf")),
+        ("datetime", datetime, NOON.replace(microsecond=0), NOON),
+        ("timestamp(6)", datetime, NOON, NOON.replace(year=1960)),
+        ("time(6)", time, NOON.time(), NOON.timetz()),
+    ],
+    ids=lambda case: case[0],
+)
+def test_mysql_rounds_and_cuts_nothing(my, case):
+    _refuses(my, *case)
+
+
+def test_a_timestamp_is_the_same_instant_whatever_the_servers_zone(my):
+    my.sql("CREATE TABLE t (key text PRIMARY KEY, value timestamp(6))")
+    with opened(my, datetime) as writer:
+        write(writer, ("a", ONE_IN_PARIS))
+    assert my.sql("SELECT unix_timestamp(value) FROM t") == [(Decimal(str(NOON.timestamp())),)]
+
+
+def test_a_new_table_keeps_similar_keys_apart(db):
+    rows = [(key, at) for at, key in enumerate(["a", "A", "a ", "ä", "\N{CAT}", "\N{DOG}", "\\'"])]
+    with opened(db) as writer:
+        write(writer, *rows)
+        write(writer, ("a", None))
+    assert db.sql("SELECT * FROM t ORDER BY value") == rows[1:]
+
+
+def test_a_collation_never_lets_one_key_change_the_row_of_another(my):
+    my.sql("CREATE TABLE t (key text PRIMARY KEY, value bigint)")
+    assert "may ignore case" in problems(my)
+    with opened(my) as writer:
+        write(writer, ("a", 1))
+        for rows in [("A", 2)], [("a ", 2)], [("b", 2), ("B", 2)], [("\N{CAT}", 2)]:
+            with pytest.raises(fl.io.BadRowError):
+                write(writer, *rows)
+        write(writer, ("A", None))
+        assert my.sql("SELECT * FROM t") == [("a", 1)]
+        write(writer, ("A", 3), ("a", None))
+    assert my.sql("SELECT * FROM t") == [("A", 3)]
+
+
+def test_an_engine_without_transactions_is_refused_and_nothing_is_left(my):
+    my.sql("CREATE TABLE t (key text PRIMARY KEY, value bigint) ENGINE = MyISAM")
+    with pytest.raises(fl.io.ConnectorError, match="MyISAM") as raised, opened(my):
+        pass
+    assert my.sql("SHOW TABLES") == [("t",)]
+    my.sql(raised.value.hint.partition("run: ")[2])
+    with opened(my) as writer:
+        write(writer, ("a", 1))
+    assert my.sql("SELECT * FROM t") == [("a", 1)]
+
+
+def test_mysql_logs_in_over_tls_and_checks_the_certificate_and_the_rights(my):
+    with opened(my):
+        pass
+    my.sql("CREATE USER ann@'127.0.0.1' IDENTIFIED BY 'sécret' REQUIRE SSL")
+    my.sql("GRANT SELECT, INSERT, UPDATE ON * TO ann@'127.0.0.1'")
+    url, ca = my.url.replace("root", "ann:sécret"), f"?ssl_ca={my.server.keys.ca}"
+    for good in url + ca, f"{url}?ssl_mode=required", url:
+        assert problems(Database(good, None)) == "the user lacks the right DELETE for table t"
+    for bad, reason in [
+        (f"{url}?ssl_mode=disabled", "Access denied"),
+        (f"{url}?ssl_mode=verify_ca", "certificate verify failed"),
+        (url.replace("127.0.0.1", "localhost") + ca, "mismatch"),
+    ]:
+        with pytest.raises(ConnectionError, match=reason):
+            problems(Database(bad, None))
+    my.sql("DROP TABLE t")
+    assert "lacks the right CREATE" in problems(Database(url, None))
 
 
 @pytest.mark.servers
@@ -244,7 +304,10 @@ def test_a_server_that_is_away_is_an_error_to_retry_without_the_password():
         ("postgresql://me:1/cret@db/shop", "not valid"),
         ("postgresql://me:se?cret@db/shop", "not valid"),
         ("host=db password=secret", "not valid"),
-        ("mysql://me:secret@db/shop", "not to mysql"),
+        ("oracle://me:secret@db/shop", "not to oracle"),
+        ("mysql://me:secret@db", "no database"),
+        ("mysql://me:secret@db/shop?sslmode=require", "option sslmode"),
+        ("mysql://me:secret@db/shop?ssl_mode=yes", "not valid"),
         ("postgresql+asyncpg://me:secret@db/shop", "driver asyncpg"),
         ("sqlite://", "in memory"),
     ],
@@ -281,6 +344,17 @@ def test_many_kills_leave_each_row_once_in_postgres(pg, server, table):
     _check_kills(pg, server, table=table, records=100_000, kills=20)
 
 
+def test_kills_leave_each_row_once_in_mysql(my):
+    _check_kills(my, my.server, table=False, records=2_000, kills=3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["mariadb", "mysql"])
+def test_many_kills_leave_each_row_of_a_table_in_mysql(kind, request):
+    my = request.getfixturevalue(kind)
+    _check_kills(my, my.server, table=True, records=20_000, kills=8)
+
+
 ONE_IN_PARIS = datetime.fromisoformat("2026-01-01T13:00:00.123456+01:00")
 
 
@@ -294,7 +368,7 @@ ONE_IN_PARIS = datetime.fromisoformat("2026-01-01T13:00:00.123456+01:00")
 )
 def test_two_keys_of_the_app_never_share_a_row(db, kind, first, second):
     if kind is Decimal:
-        db.sql("CREATE TABLE t (key numeric PRIMARY KEY, value bigint)")
+        db.sql("CREATE TABLE t (key numeric(9,2) PRIMARY KEY, value bigint)")
     refused = partial(pytest.raises, fl.io.BadRowError, match="two keys in the app")
     with opened(db, key_type=kind) as writer:
         with refused():

@@ -44,6 +44,7 @@ from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.sink_rows import SupersededRowError
 
 from .bad_rows import set_aside
+from .postponed_rows import PostponedRows
 from .sink_decoding import SinkRowDecoder
 from .sink_replays import SinkReplays
 from .turn import POLL_S, Turn
@@ -119,6 +120,7 @@ class _SinkFeeder:
         self._output = output
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
         self._decoder = SinkRowDecoder(turn.admin, sink, self._topic_id)
+        self._postponed = PostponedRows(sink, turn, self._topic_id, self._decoder)
         self._commits: dict[int, SinkCommit] = {}
         """Where each partition stands."""
         self._committed: dict[int, SinkCommit] = {}
@@ -173,6 +175,8 @@ class _SinkFeeder:
             if start.is_fork and facts.keeps_positions and start.commit.claimed is None:
                 # Once the topic has grown, only a claim shows that the target was ahead of it.
                 self._commits[facts.number] = replace(start.commit, claimed=start.commit.offset)
+        if not problems:
+            self._postponed.retry(self._writer, self._apply_on_error)
         self._commit()
         if problems:
             raise _misfit(sink, problems[0])
@@ -207,6 +211,7 @@ class _SinkFeeder:
                     or len(one.messages) >= info.batch_records
                 ):
                     self._write(partition, self._waiting.pop(partition).messages)
+            self._postponed.retry(self._writer, self._apply_on_error)
             self._note_ends()
             self._commit()
             yield from self._replays.run()
@@ -280,7 +285,7 @@ class _SinkFeeder:
         if not rows:
             return
         try:
-            self._store(partition, rows, messages[-1])
+            self._store(partition, rows, *messages)
         except BadRowError as error:
             if len(rows) == 1:
                 self._set_aside(partition, messages[0], error)
@@ -301,9 +306,12 @@ class _SinkFeeder:
         self._store(partition, [], message)
 
     def _set_aside(self, partition: int, message: Any, error: Exception) -> None:
-        if isinstance(error, SupersededRowError):
-            self._store(partition, [], message)
-            return
+        if not isinstance(error, SupersededRowError):
+            self._apply_on_error(message, error)
+        self._store(partition, [], message)
+
+    def _apply_on_error(self, message: Any, error: Exception) -> None:
+        partition = message.partition()
         place = f"{self._sink.topic.name}-{partition}@{message.offset()}"
         if message.key() is not None:
             place += f", key {message.key().decode(errors='replace')[:100]!r}"
@@ -313,7 +321,6 @@ class _SinkFeeder:
         else:
             set_aside(self._sink, BadRow(error, place), self._output, message)
             self._status.skipped += 1
-        self._store(partition, [], message)
 
     def _send_letter(self, partition: int, bad: BadRow, message: Any) -> None:
         end = max(self._commits[partition].letters_end, message.offset() + 1)
@@ -331,11 +338,11 @@ class _SinkFeeder:
                     raise
                 self._output.roll_back()  # Now the sender knows how large a letter may be.
 
-    def _store(self, partition: int, rows: list[SinkRow], last_message: Any) -> None:
-        before, offset = self._commits[partition], last_message.offset() + 1
+    def _store(self, partition: int, rows: list[SinkRow], *messages: Any) -> None:
+        before, offset = self._commits[partition], messages[-1].offset() + 1
         position = position_of(before.generation, offset)
-        checksum = checksum_of(last_message)
-        self._write_batch(SinkBatch(partition, rows, before.position, position, checksum))
+        checksum = checksum_of(messages[-1])
+        self._write_batch(SinkBatch(partition, rows, before.position, position, checksum), messages)
         self._update(partition, offset=offset, position=position)
 
     def _store_replayed(self, partition: int, rows: list[SinkRow], generation: int) -> None:
@@ -348,8 +355,8 @@ class _SinkFeeder:
         )
         self._update(partition, generation=generation, position=position)
 
-    def _write_batch(self, batch: SinkBatch) -> None:
-        self._writer.write(batch)
+    def _write_batch(self, batch: SinkBatch, messages: Sequence[Any] = ()) -> None:
+        self._postponed.write(self._writer, batch, messages)
         if self._checks_effect and self._keeps_offsets:
             self._checks_effect = False
             if (self._writer.stored_offsets() or {}).get(batch.partition) == batch.stored_offset:
@@ -371,9 +378,10 @@ class _SinkFeeder:
 
     def _commit(self) -> bool:
         """Tell the group what has changed; return whether it has all of that."""
+        commits = self._postponed.held_back(self._commits)
         entries = [
             Committed(self._name, number, one.offset, one.encode(self._topic_id))
-            for number, one in self._commits.items()
+            for number, one in commits.items()
             if one != self._committed.get(number)
         ]
         now_s = self._turn.clock.monotonic_s
@@ -385,7 +393,7 @@ class _SinkFeeder:
             log.debug("offsets of %s not committed: %s", self._name, error)
             self._output.roll_back()
             return False
-        self._committed = dict(self._commits)
+        self._committed = commits
         return True
 
     def _trim(self) -> None:

@@ -1,0 +1,129 @@
+"""What `flowlog doctor` and `flowlog sink remove` learn about a sink's database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import sqlalchemy as sa
+
+from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.streams.connectors.protocols import Diagnosis, OutsideResource
+
+from .connecting import connected, translated
+from .dialect import Dialect, Target
+from .offsets import CHECKSUM_OF, FORMAT_MARK, REMOVED_MARK, StoredOffsets
+from .own_tables import OFFSETS_TABLE, exists, keys_table, postponed_table
+from .table_checks import check_key, columns_to_add, converters_for
+
+
+@dataclass(frozen=True, slots=True)
+class SqlInspection:
+    url: DatabaseUrl
+    target: Target
+    dialect: Dialect
+    sink_id: str
+
+    def diagnose(self) -> Iterator[Diagnosis]:
+        """Raises what a worker's start would raise."""
+        if not self.dialect.has_database(self.url):
+            yield Diagnosis("ok", f"the sink will create {self.url}")
+            return
+        target, dialect = self.target, self.dialect
+        with self._transaction() as (connection, offsets):
+            yield Diagnosis("ok", f"connected to {self.url}")
+            has_offsets = exists(connection, offsets.table)
+            has_table = sa.inspect(connection).has_table(target.name, target.schema)
+            yield from self._rights(connection, has_table=has_table, has_offsets=has_offsets)
+            if not (has_table or (has_offsets and offsets.read())):
+                yield Diagnosis("ok", f"the sink will create table {target.quoted}")
+                return
+            found, is_legacy = dialect.columns(connection), has_offsets and offsets.is_legacy()
+            added = columns_to_add(target, found)
+            converters_for(target, dialect, found, is_legacy=is_legacy, added=added)
+            check_key(target, dialect.unique_indexes(connection))
+            yield Diagnosis("ok", f"the columns of table {target.quoted} fit the rows")
+            for one in added:
+                yield Diagnosis("ok", f"the sink will add column {one.name!r}")
+            if added:
+                yield from self._lacking(connection, target.name, "ALTER")
+            yield from dialect.diagnose(connection)
+
+    def resources(self) -> list[OutsideResource]:
+        """The tables themselves stay, because other sinks share them and their grants."""
+        if not self.dialect.has_database(self.url):
+            return []
+        with self._transaction() as (connection, offsets):
+            return [
+                OutsideResource(
+                    f"the sink's rows in table {table.name} of {self.url}",
+                    partial(self._remove, table.name),
+                )
+                for table, condition in self._own_rows(connection, offsets)
+                if self._has_rows(connection, table, condition)
+            ]
+
+    @contextmanager
+    def _transaction(self) -> Iterator[tuple[sa.Connection, StoredOffsets]]:
+        url, dialect = self.url, self.dialect
+        with connected(url, dialect) as connection, translated(url, dialect), connection.begin():
+            yield connection, StoredOffsets(connection, self.target, self.sink_id)
+
+    def _rights(
+        self, connection: sa.Connection, *, has_table: bool, has_offsets: bool
+    ) -> Iterator[Diagnosis]:
+        of_offsets = ["SELECT", "INSERT", "UPDATE"]
+        of_table = [*of_offsets, "DELETE"] if self.target.is_keyed else ["INSERT"]
+        for right in of_offsets if has_offsets else ["CREATE"]:
+            yield from self._lacking(connection, OFFSETS_TABLE, right)
+        for right in of_table if has_table else ["CREATE"]:
+            yield from self._lacking(connection, self.target.name, right)
+
+    def _lacking(self, connection: sa.Connection, table: str, right: str) -> Iterator[Diagnosis]:
+        if not self.dialect.has_right(connection, table, right):
+            yield Diagnosis(
+                "warning" if right == "DELETE" else "failed",  # Many tables never delete a row.
+                f"the user lacks the right {right} for table {table}",
+                "grant it, or connect as the table's owner",
+            )
+
+    def _own_ids(self, offsets: StoredOffsets) -> set[str]:
+        """Also those for earlier topics of the same name. An id ends with the topic's id."""
+        name = self.sink_id.split("/")[:2]
+        return {one for one in offsets.sinks() if one.split("/")[:2] == name}
+
+    def _own_rows(
+        self, connection: sa.Connection, offsets: StoredOffsets
+    ) -> list[tuple[sa.Table, sa.ColumnElement[bool]]]:
+        if not exists(connection, offsets.table):
+            return []
+        ids, postponed = self._own_ids(offsets), postponed_table(self.target.schema)
+        is_last = offsets.sinks() <= {*ids, FORMAT_MARK, REMOVED_MARK}
+        names = [*ids, *(CHECKSUM_OF + one for one in ids)]
+        takes_marks = is_last and not offsets.is_legacy()
+        found: list[tuple[sa.Table, sa.ColumnElement[bool]]] = [
+            (postponed, postponed.c.sink.in_(ids)),
+            (keys_table(self.target.schema), sa.literal(is_last)),  # Its rows name no sink.
+            (offsets.table, sa.true() if takes_marks else offsets.table.c.sink.in_(names)),
+        ]
+        return [(table, one & (table.c.table_name == self.target.name)) for table, one in found]
+
+    def _has_rows(
+        self, connection: sa.Connection, table: sa.Table, condition: sa.ColumnElement[bool]
+    ) -> bool:
+        """A table that the user may not read belongs to the sinks of other users."""
+        with self.dialect.unless_denied(connection):
+            query = table.select().where(condition).limit(1)
+            return exists(connection, table) and connection.execute(query).first() is not None
+        return False
+
+    def _remove(self, name: str) -> None:
+        with self._transaction() as (connection, offsets):
+            for table, condition in self._own_rows(connection, offsets):
+                if table.name == name and self._has_rows(connection, table, condition):
+                    was_legacy = offsets.is_legacy()
+                    connection.execute(table.delete().where(condition))
+                    if name == OFFSETS_TABLE and (was_legacy or offsets.sinks()):
+                        offsets.mark(REMOVED_MARK)

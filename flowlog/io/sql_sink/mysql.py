@@ -1,0 +1,282 @@
+"""MySQL and MariaDB: rows go in by INSERT statements with many rows each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final
+
+import pymysql
+import sqlalchemy as sa
+from pymysql.constants import ER
+
+from flowlog.io.columns import Column
+from flowlog.io.error_classes import ErrorClass
+from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.schema.sql import mysql_type
+from flowlog.streams.connectors.postponing import RowConflictError
+from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
+
+from .dialect import (
+    LOCK_WAIT_S,
+    Convert,
+    Dialect,
+    Found,
+    Row,
+    Target,
+    UniqueIndex,
+    listed,
+    look_up,
+    quoted,
+)
+from .mysql_connection import MySqlSession
+from .mysql_values import mysql_converter
+from .own_tables import OFFSETS_TABLE
+
+_NUMBERS: Final[Sequence[tuple[ErrorClass, Sequence[int]]]] = (
+    ("retry", (0, 2002, 2003, 2005, 2006, 2013, 2014, 2055)),  # The driver has no connection.
+    (
+        "retry",
+        (1042, 1043, 1047, 1053, 1152, *range(1154, 1162), 1184, 1927, 4031),
+    ),  # It has ended.
+    ("retry", (1045, 1129, 1130, 1698)),  # The login is refused.
+    ("retry", (1021, 1030, 1037, 1038, 1040, 1041, 1114, 1135, 1203, 1206, 1226)),  # No resources.
+    ("retry", (1020, 1180, 1205, 1213, 1305, 1412, 3101)),  # A lock or another transaction.
+    ("retry", (1317, 1969, 3024)),  # The statement was cancelled.
+    ("retry", (1290, 1792, 1836)),  # The server is read-only, as during a failover.
+    ("bad row", (1022, 1048, 1062, 1169, 1586)),  # NULL, or a duplicate.
+    ("bad row", (1216, 1217, 1451, 1452, 1761, 1762, 3819, 4025)),  # A foreign key or a check.
+    ("bad row", (1264, 1265, 1292, 1365, 1366, 1367, 1406, 1690, 3140, 3157)),  # A bad value.
+    ("bad row", (1267, 1270, 1271, 1300, 3854, 3988)),  # The character set lacks a character.
+    ("bad row", (1118, 1153, 1526, 1644)),  # Too large, without a partition, or a trigger's SIGNAL.
+)
+"""Any other error stops the sink. Sources: "MySQL Error Reference", and "MariaDB Error Codes"."""
+_CLASSES: Final[Mapping[int, ErrorClass]] = {n: one for one, numbers in _NUMBERS for n in numbers}
+_EXACT_COLLATIONS: Final = ("utf8mb4_0900_bin", "utf8mb4_nopad_bin")
+"""Of MySQL, and of MariaDB. Most others ignore case, accents or trailing spaces."""
+_KEY_CHARACTERS: Final = 720
+"""An index has at most 3,072 bytes. This leaves room for the parts of a key that are not text."""
+_STATEMENT_CHARACTERS: Final = 200_000
+_WITHOUT_TRANSACTIONS: Final = """
+SELECT coalesce(t.engine, 'a view') FROM information_schema.tables t
+LEFT JOIN information_schema.engines e ON e.engine = t.engine
+WHERE table_schema = database() AND table_name = %s AND NOT e.transactions <=> 'YES'
+"""
+_NEEDING: Final = {
+    "SELECT": "SELECT {column} FROM {table}",
+    "INSERT": "INSERT INTO {table} ({column}) VALUES (NULL)",
+    "UPDATE": "UPDATE {table} SET {column} = NULL",
+    "DELETE": "DELETE FROM {table}",
+    "CREATE": "CREATE TABLE {table} (a INT)",
+}
+"""For each right, a statement that the server prepares only for a user who has it."""
+
+
+class MySql(Dialect):
+    """See `Dialect`. DDL commits the transaction that it is part of."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self._is_mariadb = False
+        self._collations: dict[str, str | None] = {}
+
+    def column_type(self, column: Column) -> str:
+        keys = [one for one in self._target.layout.columns if one.is_key and self._target.is_keyed]
+        long_count = sum(one.kind in ("text", "bytes", "json", "uuid") for one in keys)
+        length = min(255, _KEY_CHARACTERS // max(1, long_count)) if column in keys else None
+        name = mysql_type(column.type, key_length=length)
+        is_text = "CHAR" in name or "TEXT" in name
+        return f"{name} COLLATE {_EXACT_COLLATIONS[self._is_mariadb]}" if is_text else name
+
+    def engine(self, url: DatabaseUrl) -> sa.Engine:
+        def connect() -> MySqlSession:
+            session = MySqlSession(url)
+            self._is_mariadb = session.is_mariadb
+            return session
+
+        engine = sa.create_engine(
+            "mysql+pymysql://",
+            creator=connect,
+            isolation_level="READ COMMITTED",
+            poolclass=sa.NullPool,
+        )
+        sa.event.listen(engine, "begin", lambda one: _session(one).limit_idle_time())
+        return engine
+
+    def begin_creating(self, connection: sa.Connection) -> None:
+        _session(connection).lock_for_creating()
+
+    def limit_lock_wait(self, connection: sa.Connection) -> None:
+        _session(connection).query(f"SET lock_wait_timeout = {LOCK_WAIT_S}")
+
+    def columns(self, connection: sa.Connection) -> Sequence[Found]:
+        """Raises ConnectorError if a rollback would not undo a write."""
+        session, table = _session(connection), self._target.quoted
+        try:
+            session.rows(f"SELECT 1 FROM {table} LIMIT 0")  # It takes the metadata lock.
+        except pymysql.Error as error:
+            if _number(error) == ER.NO_SUCH_TABLE:
+                return []
+            raise
+        for name in self._target.name, OFFSETS_TABLE:
+            for (engine,) in session.rows(_WITHOUT_TRANSACTIONS, name):
+                raise ConnectorError(
+                    f"table {quoted(name)} is {engine}, but the sink needs a table with transactions",
+                    hint=f"run: ALTER TABLE {_backquoted(name)} ENGINE = InnoDB",
+                )
+        rows = session.rows(f"SHOW FULL COLUMNS FROM {table}")
+        self._collations = {row[0]: row[2] for row in rows}
+        return [
+            Found(name, spelled, nullable == "NO" and default is None and not extra)
+            for name, spelled, _, nullable, _, default, extra, *_ in rows
+        ]
+
+    def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
+        indexes: dict[str, UniqueIndex] = {}
+        query = f"SHOW INDEX FROM {self._target.quoted} WHERE Non_unique = 0"
+        for _, _, name, _, column, _, _, prefix, *more in _session(connection).rows(query):
+            columns, is_plain = indexes.get(name, UniqueIndex((), True))
+            added = [column] if column else self._target.names_in(more[-1])
+            is_plain = is_plain and bool(column) and prefix is None
+            indexes[name] = UniqueIndex((*columns, *added), is_plain)
+        return list(indexes.values())
+
+    def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
+        return mysql_converter(column, column_type)
+
+    def retiring_statement(self, column: Found) -> str:
+        table, name = _backquoted(self._target.name), _backquoted(column.name)
+        collate = f" COLLATE {one}" if (one := self._collations[column.name]) else ""
+        return f"ALTER TABLE {table} MODIFY {name} {column.type}{collate} NULL"
+
+    def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
+        session, target = _session(connection), self._target
+        if not target.is_keyed:
+            self._insert(session, rows)
+            return
+        self._delete(connection, deleted)
+        # ON DUPLICATE KEY would overwrite whichever row matches in any unique index.
+        has_other_index = bool(target.other_indexes(self.unique_indexes(connection)))
+        if not (has_other_index or self._loose_places()):
+            self._upsert(session, rows)
+            return
+        stored = self._stored_keys(connection, rows)
+        for at, key in stored.items():
+            if not self._is_same_key(rows[at], key):
+                raise RowConflictError(
+                    f"the table's collation takes this key for the key {key!r} of another row; give"
+                    f" the key's columns the collation {_EXACT_COLLATIONS[self._is_mariadb]}"
+                )
+        change = self._update if has_other_index else self._upsert
+        change(session, [rows[at] for at in sorted(stored)])
+        self._insert(session, [row for at, row in enumerate(rows) if at not in stored])
+
+    def class_of(self, error: BaseException) -> ErrorClass | None:
+        if isinstance(error, UnicodeEncodeError):
+            return "bad row"
+        return _CLASSES.get(_number(error), "stop") if isinstance(error, pymysql.Error) else None
+
+    def is_conflict(self, error: BaseException) -> bool:
+        return _number(error) == ER.DUP_ENTRY
+
+    def is_denial(self, error: BaseException | None) -> bool:
+        return _number(error) in (ER.TABLEACCESS_DENIED_ERROR, ER.COLUMNACCESS_DENIED_ERROR)
+
+    def surviving_errors(self, connection: sa.Connection) -> AbstractContextManager[Any]:
+        """An error leaves the transaction usable, and DDL would end a savepoint."""
+        return nullcontext()
+
+    def has_right(self, connection: sa.Connection, table: str, right: str) -> bool:
+        """ALTER cannot be checked without running it."""
+        if right in _NEEDING:
+            column = "sink" if table == OFFSETS_TABLE else self._target.names[0]
+            statement = _NEEDING[right].format(table=quoted(table), column=quoted(column))
+            try:
+                _session(connection).rows("PREPARE never_run FROM %s", statement)
+            except pymysql.Error as error:
+                return not self.is_denial(error)  # The check of the columns reports other errors.
+        return True
+
+    def diagnose(self, connection: sa.Connection) -> Iterator[Diagnosis]:
+        for place in self._loose_places() if self._target.is_keyed else ():
+            yield Diagnosis(
+                "warning",
+                f"column {self._target.names[place]!r} may ignore case or trailing spaces; of two"
+                " keys that differ only so, the second is a bad row",
+                f"give it the collation {_EXACT_COLLATIONS[self._is_mariadb]}",
+            )
+
+    def _loose_places(self) -> list[int]:
+        """The parts of the key in which different texts may be equal."""
+        collations = enumerate(self._collations[name] for name in self._target.key_names)
+        return [at for at, one in collations if one and one not in _EXACT_COLLATIONS]
+
+    def _is_same_key(self, row: Row, stored: Row) -> bool:
+        return all(row[at] == stored[at] for at in self._loose_places())
+
+    def _stored_keys(self, connection: sa.Connection, rows: Sequence[Row]) -> dict[int, Row]:
+        names = self._target.key_names
+        return look_up(connection, self._target, names, [row[: len(names)] for row in rows], names)
+
+    def _delete(self, connection: sa.Connection, keys: Sequence[Row]) -> None:
+        session, target = _session(connection), self._target
+        if self._loose_places():
+            stored = self._stored_keys(connection, keys)
+            keys = [keys[at] for at, key in stored.items() if self._is_same_key(keys[at], key)]
+        matches = (_pairs(session, target.key_names, key, " AND ") for key in keys)
+        for text in _joined(matches, " OR ", _STATEMENT_CHARACTERS // 10):
+            session.query(f"DELETE FROM {target.quoted} WHERE {text}")
+
+    def _insert(self, session: MySqlSession, rows: Sequence[Row], ending: str = "") -> None:
+        into = f"INSERT INTO {self._target.quoted} ({listed(self._target.names)})"
+        spell, markers = session.cursor().mogrify, ",".join(["%s"] * len(self._target.names))
+        tuples = (spell(f"({markers})", tuple(row)) for row in rows)
+        for text in _joined(tuples, ",", _STATEMENT_CHARACTERS):
+            session.query(f"{into} VALUES {text} {ending}")
+
+    def _upsert(self, session: MySqlSession, rows: Sequence[Row]) -> None:
+        names = map(quoted, self._target.value_names or self._target.key_names)
+        changes = ", ".join(f"{name} = VALUES({name})" for name in names)
+        self._insert(session, rows, f"ON DUPLICATE KEY UPDATE {changes}")
+
+    def _update(self, session: MySqlSession, rows: Sequence[Row]) -> None:
+        table, keys, names = self._target.quoted, self._target.key_names, self._target.value_names
+        for row in rows if names else ():
+            changes = _pairs(session, names, row[len(keys) :], ", ")
+            match = _pairs(session, keys, row[: len(keys)], " AND ")
+            if not session.query(f"UPDATE {table} SET {changes} WHERE {match}"):
+                self._insert(session, [row])  # Somebody has just deleted it.
+
+
+def _session(connection: sa.Connection) -> MySqlSession:
+    session = connection.connection.driver_connection
+    assert isinstance(session, MySqlSession)
+    return session
+
+
+def _number(error: BaseException | None) -> int:
+    first = next(iter(error.args), 0) if isinstance(error, pymysql.Error) else 0
+    return first if isinstance(first, int) else 0
+
+
+def _backquoted(name: str) -> str:
+    """For a statement that the user runs, without ANSI_QUOTES."""
+    return "`" + name.replace("`", "``") + "`"
+
+
+def _pairs(session: MySqlSession, names: Sequence[str], values: Row, separator: str) -> str:
+    spell, pairs = session.cursor().mogrify, zip(names, values, strict=True)
+    return separator.join(quoted(name) + spell(" = %s", [value]) for name, value in pairs)
+
+
+def _joined(parts: Iterable[str], separator: str, length_max: int) -> Iterator[str]:
+    """Join the parts into texts of about this length, or of a single part."""
+    taken, length = list[str](), 0
+    for part in parts:
+        if taken and length + len(part) > length_max:
+            yield separator.join(taken)
+            taken, length = [], 0
+        taken.append(part)
+        length += len(part)
+    if taken:
+        yield separator.join(taken)

@@ -1,0 +1,93 @@
+"""A sink's rows in the table `flowlog_offsets`.
+
+A row whose `sink` begins with "checksum of" has a `SinkBatch.checksum` in place of an offset. The rows
+of partition -1 are marks, which say something about the whole target.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import sqlalchemy as sa
+
+from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch
+
+from .dialect import Target
+from .own_tables import OFFSETS_TABLE, offsets_table
+
+CHECKSUM_OF: Final = "checksum of "
+FORMAT_MARK: Final = "flowlog format 2"
+"""A table that has offsets without this mark was written by the release 02b56778."""
+REMOVED_MARK: Final = "flowlog removed a sink"
+"""It stands in for that sink's offsets where they tell other sinks about the table's rows."""
+
+
+class StoredOffsets:
+    """Its methods run within the connection's transaction."""
+
+    def __init__(self, connection: sa.Connection, target: Target, sink_id: str) -> None:
+        self.table = offsets_table(target.schema)
+        self._execute, self._name, self._sink_id = connection.execute, target.name, sink_id
+
+    def read(self) -> dict[int, int]:
+        return self._read(self._sink_id)
+
+    def checksums(self) -> dict[int, int]:
+        return self._read(CHECKSUM_OF + self._sink_id)
+
+    def sinks(self) -> set[str]:
+        """The ids and marks that the target has."""
+        query = sa.select(self.table.c.sink).where(self.table.c.table_name == self._name)
+        return {row[0].removeprefix(CHECKSUM_OF) for row in self._execute(query)}
+
+    def has_other_sinks(self) -> bool:
+        return bool(self.sinks() - {self._sink_id, FORMAT_MARK})
+
+    def is_legacy(self) -> bool:
+        sinks = self.sinks()
+        return bool(sinks) and FORMAT_MARK not in sinks
+
+    def mark(self, mark: str) -> None:
+        if mark not in self.sinks():
+            self._insert(mark, -1, 0)
+
+    def replace(self, partition: int, offset: int) -> None:
+        self._put(self._sink_id, partition, offset)
+        self._put(CHECKSUM_OF + self._sink_id, partition, 0)
+
+    def move(self, batch: SinkBatch) -> None:
+        """Compare and set. It also locks the offset against other workers."""
+        sink, partition = self._sink_id, batch.partition
+        overtaken = RuntimeError(f"another worker has written partition {partition}")
+        is_expected = self.table.c.next_offset == batch.stored_offset
+        if batch.stored_offset is None:
+            try:
+                self._insert(sink, partition, batch.next_offset)
+            except sa.exc.IntegrityError:
+                raise overtaken from None
+        elif not self._update(sink, partition, batch.next_offset, is_expected):
+            if self.read().get(partition) != batch.stored_offset:
+                raise overtaken
+            raise ConnectorError(
+                f"an UPDATE of {OFFSETS_TABLE} had no effect",
+                hint="let row security and triggers pass the sink's changes of that table",
+            )
+        self._put(CHECKSUM_OF + sink, partition, batch.checksum)
+
+    def _rows_of(self, sink: str) -> sa.ColumnElement[bool]:
+        return (self.table.c.sink == sink) & (self.table.c.table_name == self._name)
+
+    def _read(self, sink: str) -> dict[int, int]:
+        query = sa.select(self.table.c.partition, self.table.c.next_offset)
+        return {row[0]: row[1] for row in self._execute(query.where(self._rows_of(sink)))}
+
+    def _put(self, sink: str, partition: int, number: int) -> None:
+        if not self._update(sink, partition, number):
+            self._insert(sink, partition, number)
+
+    def _update(self, sink: str, partition: int, number: int, *more: sa.ColumnElement[bool]) -> int:
+        update = self.table.update().where(self._rows_of(sink), self.table.c.partition == partition)
+        return self._execute(update.where(*more).values(next_offset=number)).rowcount
+
+    def _insert(self, sink: str, partition: int, number: int) -> None:
+        self._execute(self.table.insert().values((sink, self._name, partition, number)))

@@ -1,0 +1,87 @@
+"""Checks that an existing table fits a sink's rows, for a worker and for `flowlog doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from flowlog.io.columns import Column
+from flowlog.schema.clock_times import in_utc, local_in_utc
+from flowlog.streams.connectors.protocols import ConnectorError
+
+from .dialect import Convert, Dialect, Found, Target, UniqueIndex
+from .own_tables import OFFSETS_TABLE
+
+
+def columns_to_add(target: Target, found: Sequence[Found]) -> list[Column]:
+    """A key's column is never added, because the existing rows would have no key."""
+    names = {one.name for one in found}
+    addable = target.layout.columns[target.layout.key_count :] if target.adds_columns else ()
+    return [one for one in addable if one.name not in names]
+
+
+def check_key(target: Target, indexes: Sequence[UniqueIndex]) -> None:
+    """Raises ConnectorError if rows are upserted, but their key is not unique in the table."""
+    if target.is_keyed and not any(map(target.is_key_index, indexes)):
+        raise ConnectorError(
+            f"table {target.quoted} has no primary key or unique index on"
+            f" ({', '.join(target.key_names)})",
+            hint="add one, or name the columns of its primary key with key=",
+        )
+
+
+def converters_for(
+    target: Target,
+    dialect: Dialect,
+    found: Sequence[Found],
+    *,
+    is_legacy: bool,
+    added: Sequence[Column] = (),
+) -> list[tuple[int, Convert]]:
+    """Raises ConnectorError unless the table has a fitting column for each that is not to be added."""
+    table = f"table {target.quoted}"
+    if not found:
+        raise ConnectorError(
+            f"{table} is gone, but {OFFSETS_TABLE} says that rows were written to it",
+            hint="restore it, or write it anew with flowlog sink resync",
+        )
+    types, converters = {one.name: one.type for one in found}, []
+    for at, column in enumerate(target.layout.columns):
+        if column in added:
+            continue
+        needed = dialect.column_type(column)
+        if column.name not in types:
+            other = "name the key's column with key=" if column.is_key else "pass add_columns=True"
+            raise ConnectorError(
+                f"{table} has no column {column.name!r}",
+                hint="if the field was renamed, rename the column too;"
+                f" otherwise add it with the type {needed}, or {other}",
+            )
+        try:
+            convert = _converter(dialect, column, types[column.name], is_legacy)
+        except TypeError:
+            raise ConnectorError(
+                f"column {column.name!r} of {table} is {types[column.name]}, which cannot hold"
+                f" {column.kind} values exactly",
+                hint=f"change its type to {needed}",
+            ) from None
+        if convert is not None:
+            converters.append((at, convert))
+    if required := [one for one in found if one.is_required and one.name not in target.names]:
+        raise ConnectorError(
+            f"column {required[0].name!r} of {table} needs a value, but the rows have no such field",
+            hint="if the field was renamed, rename the column too; if the column is no longer"
+            f" needed, run: {'; '.join(map(dialect.retiring_statement, required))}",
+        )
+    return converters
+
+
+def _converter(
+    dialect: Dialect, column: Column, column_type: str, is_legacy: bool
+) -> Convert | None:
+    """A text column may fit both forms of a column. It then keeps the form that its rows have."""
+    first, second = (column.legacy(), column) if is_legacy else (column, column.legacy())
+    to_utc = local_in_utc if is_legacy else in_utc
+    with suppress(TypeError):
+        return dialect.converter(first, column_type, to_utc)
+    return dialect.converter(second, column_type, to_utc)
