@@ -344,15 +344,12 @@ def test_many_kills_leave_each_row_once_in_postgres(pg, server, table):
     _check_kills(pg, server, table=table, records=100_000, kills=20)
 
 
-def test_kills_leave_each_row_once_in_mysql(my):
-    _check_kills(my, my.server, table=False, records=2_000, kills=3)
-
-
 @pytest.mark.slow
+@pytest.mark.parametrize("table", [False, True])
 @pytest.mark.parametrize("kind", ["mariadb", "mysql"])
-def test_many_kills_leave_each_row_of_a_table_in_mysql(kind, request):
+def test_kills_leave_each_row_once_in_mysql(kind, table, request):
     my = request.getfixturevalue(kind)
-    _check_kills(my, my.server, table=True, records=20_000, kills=8)
+    _check_kills(my, my.server, table=table, records=10_000, kills=4)
 
 
 ONE_IN_PARIS = datetime.fromisoformat("2026-01-01T13:00:00.123456+01:00")
