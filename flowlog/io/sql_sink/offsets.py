@@ -28,6 +28,14 @@ class StoredOffsets:
     def __init__(self, connection: sa.Connection, target: Target, sink_id: str) -> None:
         self.table = offsets_table(target.schema)
         self._execute, self._name, self._sink_id = connection.execute, target.name, sink_id
+        columns, given = self.table.c, sa.bindparam
+        self._setting = (
+            self.table.update()
+            .where(columns.sink == given("owner"), columns.partition == given("number"))
+            .where(columns.table_name == target.name)
+            .values(next_offset=given("new"))
+        )
+        self._moving = self._setting.where(columns.next_offset == given("old"))
 
     def read(self) -> dict[int, int]:
         return self._read(self._sink_id)
@@ -59,13 +67,12 @@ class StoredOffsets:
         """Compare and set. It also locks the offset against other workers."""
         sink, partition = self._sink_id, batch.partition
         overtaken = RuntimeError(f"another worker has written partition {partition}")
-        is_expected = self.table.c.next_offset == batch.stored_offset
         if batch.stored_offset is None:
             try:
                 self._insert(sink, partition, batch.next_offset)
             except sa.exc.IntegrityError:
                 raise overtaken from None
-        elif not self._update(sink, partition, batch.next_offset, is_expected):
+        elif not self._update(sink, partition, batch.next_offset, old=batch.stored_offset):
             if self.read().get(partition) != batch.stored_offset:
                 raise overtaken
             raise ConnectorError(
@@ -85,9 +92,11 @@ class StoredOffsets:
         if not self._update(sink, partition, number):
             self._insert(sink, partition, number)
 
-    def _update(self, sink: str, partition: int, number: int, *more: sa.ColumnElement[bool]) -> int:
-        update = self.table.update().where(self._rows_of(sink), self.table.c.partition == partition)
-        return self._execute(update.where(*more).values(next_offset=number)).rowcount
+    def _update(self, sink: str, partition: int, new: int, old: int | None = None) -> int:
+        values = {"owner": sink, "number": partition, "new": new}
+        if old is None:
+            return self._execute(self._setting, values).rowcount
+        return self._execute(self._moving, values | {"old": old}).rowcount
 
     def _insert(self, sink: str, partition: int, number: int) -> None:
         self._execute(self.table.insert().values((sink, self._name, partition, number)))

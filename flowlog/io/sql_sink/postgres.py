@@ -30,6 +30,11 @@ SELECT attname::text, base.spelled,
 FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid, {BASE_TYPE}
 WHERE attrelid = to_regclass(%s) AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
+_ATTRIBUTES: Final = """
+SELECT attname, atttypid, atttypmod, attnotnull, atthasdef, attidentity FROM pg_attribute
+WHERE attrelid = to_regclass(%s) AND attnum > 0
+"""
+"""It shows a change of the columns, and is much cheaper to plan than `_COLUMNS`."""
 _UNIQUE_INDEXES: Final = """
 SELECT ARRAY(
         SELECT attname::text FROM generate_series(0, indnkeyatts - 1) AS place
@@ -57,6 +62,7 @@ class Postgres(Dialect):
                 raise ConnectorError(f"the name {name!r} is longer than {_NAME_BYTES_MAX} bytes")
         self._target = target
         self._found: list[Found] = []
+        self._attributes: list[Row] = []
 
     def column_type(self, column: Column) -> str:
         return postgres_type(column.type)
@@ -84,7 +90,9 @@ class Postgres(Dialect):
             )
         except psycopg.errors.UndefinedTable:
             return []
-        self._found = [Found(*row) for row in driver.execute(_COLUMNS, [table])]
+        if (attributes := driver.execute(_ATTRIBUTES, [table]).fetchall()) != self._attributes:
+            self._found = [Found(*row) for row in driver.execute(_COLUMNS, [table])]
+            self._attributes = attributes
         return self._found
 
     def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
