@@ -1,50 +1,113 @@
-"""One connection to an MQTT server, driven by the source's thread.
+"""The source's session at an MQTT server: its subscriptions, its messages, and its removal.
 
-It never reconnects by itself: a paused worker would take the session back from its successor.
+MQTT cannot list a session's subscriptions, so the positions record them. A stored format:
+
+    session: the client id.
+    filters: all that the source may have subscribed to. The release 02b56778 did not store them.
+    has_unknown_filters: the session is older than that list.
+    former_sessions: the client ids before `client_id=` was changed.
 """
 
 from __future__ import annotations
 
 import logging
-import re
-import ssl
-import time
-from collections.abc import Callable
+from collections.abc import Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
+from uuid import uuid4
 
 from paho.mqtt import client as paho
-from paho.mqtt.enums import CallbackAPIVersion
-from paho.mqtt.packettypes import PacketTypes
-from paho.mqtt.properties import Properties
-from paho.mqtt.subscribeoptions import SubscribeOptions
 
-from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
+from flowlog.streams.connectors.protocols import (
+    BadRow,
+    Chunk,
+    ConnectorError,
+    Diagnosis,
+    OutsideResource,
+    SourceRun,
+)
 from flowlog.streams.records import Rec, rec
 from flowlog.streams.runtime.connectors.bad_rows import NOT_THE_ROW
 
 from .decimals import finite_decoder
+from .mqtt_filters import CopyCounter, FilterSet, covering_filters, is_shared
+from .mqtt_link import MqttLink
 
 if TYPE_CHECKING:
     from .mqtt_source import Mqtt
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
-IN_FLIGHT_MAX: Final = 5_000
-"""Messages that the server may send before an acknowledgement. With MQTT 3.1.1 it chooses."""
-CHUNK_BYTES: Final = 8 << 20
-KEEP_ALIVE_S: Final = 30
-ANSWER_WAIT_S: Final = 10.0
-_POLL_S: Final = 0.1
-_NEVER_EXPIRES: Final = 0xFFFF_FFFF
-_SHARED: Final = re.compile(r"^\$share/[^/]+/")
-_LASTING_REFUSALS: Final = {
-    "Bad user name or password",
-    "Banned",
-    "Client identifier not valid",
-    "Not authorized",
-    "Unsupported protocol version",
-}
+_SWEPT_TOPICS_MAX: Final = 10_000
+
+
+def resources(source: Mqtt, run: SourceRun) -> list[OutsideResource]:
+    """The sessions in the positions. Asking the server whether one exists would take it over."""
+    names = [run.positions.get("session"), *run.positions.get("former_sessions", ())]
+    return [
+        OutsideResource(
+            f'the MQTT session "{name}", with its subscriptions and unread messages',
+            partial(_remove, source, name),
+        )
+        for name in names
+        if name
+    ]
+
+
+def diagnose(source: Mqtt, run: SourceRun) -> Iterator[Diagnosis]:
+    """Log in and subscribe under another client id, in a session that ends with the connection."""
+    client_id, filters = f"{_client_id(source, run)}-{uuid4().hex[:6]}", FilterSet(source.filters)
+    # A server may name sessions after their user. A clean start would then erase the source's.
+    with closing(MqttLink(source, client_id)) as link:
+        is_taken_over = link.connect()
+    yield Diagnosis("ok", f"{source.server.host}:{source.server.port} accepts the login")
+    if is_taken_over:
+        yield Diagnosis("warning", "the server ignores client ids, so the filters were not checked")
+        return
+    with closing(MqttLink(source, client_id, is_clean=True)) as link:
+        link.connect()
+        for one in filters.subscriptions:
+            if not is_shared(one):  # A member of the group would take messages from the others.
+                link.subscribe(one)
+                yield Diagnosis("ok", f"the server grants {one} with QoS 1")
+        yield from _warnings(link, filters, _former_sessions(source, run))
+
+
+def _client_id(source: Mqtt, run: SourceRun) -> str:
+    return source.client_id or f"flowlog-{run.app}-{run.name}"
+
+
+def _former_sessions(source: Mqtt, run: SourceRun) -> list[str]:
+    names = {run.positions.get("session", ""), *run.positions.get("former_sessions", ())}
+    return sorted(names - {"", _client_id(source, run)})
+
+
+def _remove(source: Mqtt, client_id: str) -> None:
+    with closing(MqttLink(source, client_id, is_clean=True)) as link:
+        link.connect()
+    log.info("removed the MQTT session %s", client_id)
+
+
+def _warnings(link: MqttLink, filters: FilterSet, former: Sequence[str]) -> Iterator[Diagnosis]:
+    if filters.identifiers and not link.has_identifiers:
+        yield Diagnosis(
+            "warning",
+            f"the filters {', '.join(filters.identifiers)} overlap, so a message may arrive twice",
+            "use filters that do not overlap, or MQTT 5 with subscription identifiers",
+        )
+    if link.expiry_s is not None:
+        yield Diagnosis(
+            "warning",
+            f"the MQTT server ends the session {link.expiry_s} s after the source stops",
+            "raise the server's limit if the workers may be stopped for longer",
+        )
+    for name in former:
+        yield Diagnosis(
+            "warning",
+            f"the source's former MQTT session {name} may still collect messages",
+            "unless another deployment uses it, connect once with that id and a clean session",
+        )
 
 
 class Session:
@@ -54,49 +117,74 @@ class Session:
         self._source = source
         self._run = run
         self._decode = finite_decoder(run.serde)
-        self._client_id = source.client_id or f"flowlog-{run.app}-{run.name}"
-        self._filters = [_SHARED.sub("", one) for one in source.filters]
-        self._messages: list[paho.MQTTMessage] = []
-        self._answers: list[Any] = []
-        client = self._client = paho.Client(
-            CallbackAPIVersion.VERSION2,
-            self._client_id,
-            clean_session=None if source.is_version_5 else False,
-            protocol=paho.MQTTv5 if source.is_version_5 else paho.MQTTv311,
-            reconnect_on_failure=False,
-            manual_ack=True,
-        )
-        client.on_message = lambda _client, _data, message: self._messages.append(message)
-        client.on_connect = lambda _client, _data, *answer: self._answers.append(answer)
-        client.on_subscribe = lambda _client, _data, *answer: self._answers.append(answer)
+        self._client_id = _client_id(source, run)
+        self._link = MqttLink(source, self._client_id)
+        self._filters = FilterSet(source.filters)
+        self._copies = CopyCounter(self._filters)
+        self._has_unknown_filters = self._has_seen_qos_0 = False
+        self._swept_topics: set[str] = set()
+        self._last_message = "", b""
 
-    def begin(self) -> Chunk[str, Any]:
-        """Connect and subscribe. The chunk records that the server has this session."""
-        self._connect()
-        flags, reason, _ = self._answer()
-        if reason.is_failure:
-            kind = ConnectorError if str(reason) in _LASTING_REFUSALS else ConnectionError
-            raise kind(f"the MQTT server refuses the connection: {reason}")
-        if not flags.session_present and self._run.positions.get("session") == self._client_id:
+    def begin(self) -> Iterator[Chunk[str, Any]]:
+        """Connect, and make the subscriptions match the filters."""
+        positions, wanted = self._run.positions, self._filters.subscriptions
+        is_present, is_known = self._link.connect(), positions.get("session") == self._client_id
+        if is_known and not is_present:
+            # Stopping would bring nothing back, and would lose the messages that follow too.
             log.error(
                 "the MQTT server has lost the session %s, and with it the messages that source %s"
                 " had not read. Turn on its persistence",
                 self._client_id,
                 self._run.name,
             )
-        self._subscribe()
-        return Chunk(positions={"session": self._client_id})
+        before = positions.get("filters", []) if is_present and is_known else []
+        self._has_unknown_filters = is_present and (
+            not before or "has_unknown_filters" in positions
+        )
+        former = _former_sessions(self._source, self._run)
+        stored = {
+            "session": self._client_id,
+            "has_unknown_filters": self._has_unknown_filters or None,
+            "former_sessions": former or None,
+        }
+        added = [one for one in wanted if one not in before]
+        if is_present and added:  # After a kill, the next start must know what to unsubscribe from.
+            yield Chunk(positions=stored | {"filters": before + added})
+        try:
+            self._subscribe(added)
+        except ConnectorError:  # A refused start leaves the server as it was.
+            if not is_present:
+                self._link.close()
+                _remove(self._source, self._client_id)
+            elif added and self._link.is_open:
+                if before:  # Otherwise the session may have had these filters already.
+                    self._link.unsubscribe(added, is_guess=True)
+                yield Chunk(positions={"filters": before})
+            raise
+        if outdated := [one for one in before if one not in wanted]:
+            self._link.unsubscribe(outdated)
+            log.info("MQTT session %s: unsubscribed from %s", self._client_id, ", ".join(outdated))
+        if is_present and not before:
+            for one in wanted:
+                self._sweep(one)
+        for warning in _warnings(self._link, self._filters, former):
+            log.warning("%s; %s", warning.message, warning.hint)
+        yield Chunk(positions=stored | {"filters": wanted})
 
     def take(self) -> Chunk[str, Any]:
         """The messages that have arrived, after a short wait."""
-        self._poll(0 if self._messages else _POLL_S)
-        count = size_bytes = 0
-        while count < len(self._messages) < IN_FLIGHT_MAX and size_bytes < CHUNK_BYTES:
-            size_bytes += sum(len(one.payload) for one in self._messages[count:])
-            count = len(self._messages)
-            self._poll(0)
-        messages, self._messages = self._messages, []
-        found = [self._record_of(one) for one in messages if self._is_wanted(one.topic)]
+        messages = self._link.receive()
+        # The queue may have messages for the filters of earlier versions of the app.
+        wanted = [one for one in messages if self._filters.matches(one.topic)]
+        if self._filters.identifiers:
+            wanted = [one for one in wanted if not self._is_copy(one)]
+        if not self._has_seen_qos_0 and (unsafe := [one for one in wanted if not one.qos]):
+            self._has_seen_qos_0 = True
+            log.warning(
+                "MQTT topic %r is published with QoS 0, so its messages are lost while no worker reads",
+                unsafe[0].topic,
+            )
+        found = [self._record_of(one) for one in wanted]
         return Chunk(
             [one for one in found if not isinstance(one, BadRow)],
             bad_rows=[one for one in found if isinstance(one, BadRow)],
@@ -105,57 +193,17 @@ class Session:
 
     def close(self) -> None:
         """Disconnect. The session stays at the server."""
-        self._client.disconnect()
-        if (connection := self._client.socket()) is not None:
-            connection.close()
-        # No cycle is left, so the client closes its other sockets at once.
-        self._client.on_message = self._client.on_connect = self._client.on_subscribe = None
+        self._link.close()
 
-    def _connect(self) -> None:
-        source, server = self._source, self._source.server
-        if server.has_tls:
-            try:
-                self._client.tls_set(source.ca, source.certificate)
-            except OSError as error:
-                raise ConnectorError(f"cannot use ca= or certificate=: {error}") from None
-        if server.user is not None:
-            self._client.username_pw_set(server.user, server.password)
-        connect: Callable[..., object] = self._client.connect
-        if source.is_version_5:
-            properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # paho has no types here
-            properties.SessionExpiryInterval = _NEVER_EXPIRES
-            properties.ReceiveMaximum = IN_FLIGHT_MAX
-            connect = partial(connect, clean_start=False, properties=properties)
-        try:
-            connect(server.host, server.port, KEEP_ALIVE_S)
-        except ssl.SSLCertVerificationError as error:
-            raise ConnectorError(str(error), hint="give its authority as ca=") from None
+    def _subscribe(self, added: Sequence[str]) -> None:
+        for one in self._filters.subscriptions:
+            self._link.subscribe(one, self._filters.identifiers.get(one))
+        if added:
+            log.info("MQTT session %s: subscribed to %s", self._client_id, ", ".join(added))
 
-    def _subscribe(self) -> None:
-        filters = self._source.filters
-        once = SubscribeOptions(qos=1, retainHandling=SubscribeOptions.RETAIN_SEND_IF_NEW_SUB)
-        options: Any = once if self._source.is_version_5 else 1
-        self._client.subscribe([(one, options) for one in filters])
-        for one, reason in zip(filters, self._answer()[1], strict=True):
-            if reason.is_failure or reason.value < 1:
-                raise ConnectorError(f"the MQTT server refuses {one} with QoS 1: {reason}")
-
-    def _answer(self) -> Any:
-        end_s = time.monotonic() + ANSWER_WAIT_S
-        while not self._answers:
-            if time.monotonic() > end_s:
-                raise TimeoutError("the MQTT server does not answer")
-            self._poll(_POLL_S)
-        return self._answers.pop()
-
-    def _poll(self, timeout_s: float) -> None:
-        """Read one packet, if there is one."""
-        if (code := self._client.loop(timeout_s)) and not self._answers:
-            raise ConnectionError(f"MQTT: {paho.error_string(code)}")
-
-    def _is_wanted(self, topic: str) -> bool:
-        """The session still has the filters of earlier versions of the app."""
-        return any(paho.topic_matches_sub(one, topic) for one in self._filters)
+    def _is_copy(self, message: paho.MQTTMessage) -> bool:
+        identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
+        return self._copies.is_copy(message.topic, message.payload, message.retain, identifiers)
 
     def _record_of(self, message: paho.MQTTMessage) -> Rec[str, Any] | BadRow:
         serde, topic, payload = self._run.serde, message.topic, bytes(message.payload)
@@ -169,5 +217,23 @@ class Session:
             return BadRow(error, f"MQTT topic {topic}", payload, topic.encode())
 
     def _acknowledge(self, messages: list[paho.MQTTMessage]) -> None:
+        self._link.acknowledge(messages)
+        if self._has_unknown_filters and len(self._swept_topics) < _SWEPT_TOPICS_MAX:
+            self._find_unknown_filter(messages)
+
+    def _find_unknown_filter(self, messages: list[paho.MQTTMessage]) -> None:
+        """A message that no filter matches, or that arrives twice, hints at an old subscription."""
         for message in messages:
-            self._client.ack(message.mid, message.qos)
+            topic = message.topic
+            last, self._last_message = self._last_message, (topic, message.payload)
+            is_suspect = last == self._last_message or not self._filters.matches(topic)
+            if is_suspect and topic not in self._swept_topics:
+                self._sweep(topic)
+                return
+
+    def _sweep(self, topic: str) -> None:
+        """Unsubscribe from each other filter that covers a topic. A new session would lose messages."""
+        self._swept_topics.add(topic)
+        others = [one for one in covering_filters(topic) if one not in self._filters.subscriptions]
+        self._link.unsubscribe(others, is_guess=True)
+        log.info("MQTT session %s: unsubscribed from any old filter for %r", self._client_id, topic)

@@ -1,8 +1,11 @@
-"""`fl.io.mqtt`: its options. `mqtt_session` talks to the server."""
+"""`fl.io.mqtt`: its options.
+
+`mqtt_session` keeps the session and reads it, through `mqtt_link`. `mqtt_filters` compares filters.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeVar
@@ -10,7 +13,14 @@ from urllib.parse import unquote, urlsplit
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
+from flowlog.streams.connectors.protocols import (
+    Chunk,
+    Diagnosis,
+    OutsideResource,
+    Source,
+    SourceInfo,
+    SourceRun,
+)
 
 V = TypeVar("V")
 
@@ -90,9 +100,21 @@ class Mqtt:
         from .mqtt_session import Session
 
         with closing(Session(self, run)) as session:
-            yield session.begin()
+            yield from session.begin()
             while True:
                 yield session.take()
+
+    def diagnose(self, run: SourceRun) -> Iterable[Diagnosis]:
+        """See `DiagnosedConnector`."""
+        from .mqtt_session import diagnose
+
+        return diagnose(self, run)
+
+    def resources(self, run: SourceRun) -> Sequence[OutsideResource]:
+        """See `RemovableConnector`."""
+        from .mqtt_session import resources
+
+        return resources(self, run)
 
 
 def _server_of(url: str) -> Server:

@@ -93,10 +93,10 @@ def test_tls_and_a_password(tmp_path):
     def begin(password, **options):
         url = f"mqtts://ann:{password}@127.0.0.1:{server.port}"
         with reading(fl.io.mqtt(url, "a", value=Numbered, **options)) as chunks:
-            return next(chunks).positions
+            return next(chunks).positions["session"]
 
     with Mosquitto(tmp_path, *settings) as server:
-        assert begin("p%40ss", ca=str(ca)) == {"session": "flowlog-check-numbers"}
+        assert begin("p%40ss", ca=str(ca)) == "flowlog-check-numbers"
         with pytest.raises(fl.io.ConnectorError, match="Not authorized"):
             begin("wrong", ca=str(ca))
         with pytest.raises(fl.io.ConnectorError, match="certificate verify failed"):
