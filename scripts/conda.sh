@@ -20,3 +20,13 @@ newest_postgres() {
   fi
   export PATH=$PATH:$FLOWLOG_TEST_NEWEST_POSTGRES
 }
+
+# Name the folder of PostgreSQL 15, which most tests use: Debian's if it is installed, else conda-forge's.
+older_postgres() {
+  [[ -n ${FLOWLOG_TEST_OLDER_POSTGRES:-} ]] && return
+  export FLOWLOG_TEST_OLDER_POSTGRES=/usr/lib/postgresql/15/bin
+  if [[ ! -x $FLOWLOG_TEST_OLDER_POSTGRES/initdb ]]; then
+    conda_install .venv-servers-postgres15 initdb postgresql=15
+    FLOWLOG_TEST_OLDER_POSTGRES=$PWD/.venv-servers-postgres15/bin
+  fi
+}

@@ -20,11 +20,14 @@ WAIT_S: Final = 120.0
 
 
 def programs_folder() -> Path:
-    """Where `initdb` and its siblings are. Debian keeps them off the PATH.
+    """Where `initdb` and its siblings are: version 15 under `scripts/test-servers`.
 
     Raises:
         UnavailableError: PostgreSQL is not installed.
     """
+    if folder := os.environ.get("FLOWLOG_TEST_OLDER_POSTGRES"):
+        return Path(folder).resolve()
+    # Debian keeps them off the PATH.
     found = shutil.which("initdb") or max(
         Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None
     )
@@ -44,7 +47,8 @@ class PostgresServer:
     """A context manager. The user and the database are `postgres`, without a password.
 
     PostgreSQL refuses to run as root, so root runs it as `nobody`. That user cannot enter pytest's
-    folders, so the server has a temporary folder of its own.
+    folders, so the server has a temporary folder of its own. With `standby_of`, it is a standby
+    that follows that server through the slot `standby`.
     """
 
     def __init__(
@@ -53,7 +57,9 @@ class PostgresServer:
         *,
         wal_level: Literal["replica", "logical"] = "replica",
         newest: bool = False,
+        standby_of: PostgresServer | None = None,
     ) -> None:
+        self._primary = standby_of
         self._programs = newest_programs_folder() if newest else programs_folder()
         [self.port] = free_ports(1)
         self.url = f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
@@ -75,7 +81,12 @@ class PostgresServer:
                 os.chown(self._folder, user.pw_uid, user.pw_gid)
                 self._as_owner |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
             options = "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"
-            self._run("initdb", "--pgdata=data", "--username=postgres", *options)
+            if self._primary is None:
+                self._run("initdb", "--pgdata=data", "--username=postgres", *options)
+            else:
+                follow = "--write-recovery-conf", "--create-slot", "--slot=standby"
+                source = "--dbname", self._primary.url, "--checkpoint=fast"
+                self._run("pg_basebackup", "--pgdata=data", "--no-sync", *source, *follow)
             self.start()
         except BaseException:
             self.__exit__()
@@ -122,6 +133,28 @@ class PostgresServer:
     def restore(self) -> None:
         """Replace the tables with those of the last dump."""
         self._run("pg_restore", "--clean", "--single-transaction", "--dbname", self.url, "dump")
+
+    def copy_disk(self) -> None:
+        """Shut it down, copy its data directory with the slots, and start it again."""
+        self.stop()
+        shutil.rmtree(self._folder / "copy", ignore_errors=True)
+        subprocess.run(["cp", "-Rp", "data", "copy"], check=True, **self._as_owner)
+        self.start()
+
+    def restore_disk(self, *, new_timeline: bool = False) -> None:
+        """Start it from the copy, which is used up."""
+        self.kill()
+        shutil.rmtree(self._folder / "data")
+        (self._folder / "copy").rename(self._folder / "data")
+        if new_timeline:
+            subprocess.run(["touch", "data/standby.signal"], check=True, **self._as_owner)
+        self.start()
+        if new_timeline:
+            self.promote()
+
+    def promote(self) -> None:
+        """Make a standby the primary."""
+        assert self.sql("SELECT pg_promote()") == ["t"]
 
     def log(self) -> str:
         """What the server has logged."""

@@ -1,14 +1,16 @@
 """`fl.io.postgres`: a source that reads a table's rows, and then its changes.
 
-`reading` leads through the steps. `catalog` checks the table, and `publishing` prepares it.
-`snapshot` and `replication` give the cells of rows as text, which `records` decodes. `progress` is
-what is stored, and `connection` talks to the server.
+`reading` leads through the steps. `catalog` describes the table. `setup` prepares the server and
+cleans it up, with `publishing`, `ownership` and `slots`. `snapshot` and `pgoutput` give the cells of
+rows as text, which `records` decodes. `continuity` and `partitions` find out whether changes were
+missed. `progress` is what is stored, `diagnosis` has the checks that change nothing, and
+`connection` talks to the server.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from types import GenericAlias
 from typing import Any, Final, TypeVar
@@ -18,7 +20,14 @@ from flowlog.errors import ConfigError
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.schema.annotations import field_annotations
 from flowlog.schema.model import DataType
-from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
+from flowlog.streams.connectors.protocols import (
+    Chunk,
+    Diagnosis,
+    OutsideResource,
+    Source,
+    SourceInfo,
+    SourceRun,
+)
 from flowlog.streams.serdes.resolve import without_none
 from flowlog.streams.serdes.typed_json import type_name
 
@@ -107,9 +116,21 @@ class PostgresSource:
 
     def check_start(self, run: SourceRun) -> None:
         """See `CheckedSource`."""
-        from .reading import check_table
+        from .diagnosis import check_table
 
         check_table(self, run)
+
+    def diagnose(self, run: SourceRun) -> Iterable[Diagnosis]:
+        """See `DiagnosedConnector`."""
+        from .diagnosis import diagnose
+
+        return diagnose(self, run)
+
+    def resources(self, run: SourceRun) -> Sequence[OutsideResource]:
+        """See `RemovableConnector`."""
+        from .setup import resources
+
+        return resources(self, run)
 
     def data_type(self) -> DataType:
         """See `DescribedSource`."""

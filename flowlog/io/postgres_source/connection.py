@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import logging
 import selectors
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
 import psycopg
 from psycopg.pq import ExecStatus
 
+from flowlog.io.postgres_errors import class_of
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Chunk, ConnectorError
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 Chunks = Generator[Chunk[Any, Any], None, None]
+
+log: Final = logging.getLogger("flowlog.streams.connectors")
 
 WAIT_S: Final = 0.25
 CHUNK_MESSAGES: Final = 2_000
@@ -23,11 +27,10 @@ CHUNK_BYTES: Final = 1 << 20
 _SESSION: Final = """
 SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3;
 SET bytea_output = hex; SET row_security = off; SET statement_timeout = 0;
-SET idle_in_transaction_session_timeout = 0
+SET idle_in_transaction_session_timeout = 0; SET jit = off
 """
-"""Values are spelt in one way. Row security gives an error, not a part of the rows."""
-_LASTING_STATES: Final = ("0A", "22", "3F", "42", "53400", "55000", "58P01")
-"""Prefixes of SQLSTATE for which no retry helps, such as a missing right or a lost slot."""
+"""Values are spelt in one way. Row security gives an error, not a part of the rows. The planner
+overestimates recursive queries of the catalog, and would compile them at each check."""
 
 
 @contextmanager
@@ -36,16 +39,16 @@ def translated(url: DatabaseUrl) -> Iterator[None]:
     try:
         yield
     except psycopg.Error as error:
-        text, state = f"{url}: {url.text_of(error)}", error.sqlstate or ""
-        if state.startswith(_LASTING_STATES) or type(error) is psycopg.ProgrammingError:
-            raise ConnectorError(text) from None
-        raise ConnectionError(text) from None
+        kind = ConnectionError if class_of(error) == "retry" else ConnectorError
+        raise kind(f"{url}: {url.text_of(error)}") from None
 
 
 @contextmanager
 def connect(url: DatabaseUrl, **settings: str) -> Iterator[Connection]:
     """A connection in autocommit mode. Closing it abandons a command that is still running."""
     options: dict[str, Any] = url.postgres_settings() | settings
+    if "target_session_attrs" not in url.query:  # The URL may list the standbys too.
+        options["target_session_attrs"] = "primary"
     connection = psycopg.connect(
         url.with_scheme("postgresql"), autocommit=True, prepare_threshold=None, **options
     )
@@ -61,6 +64,24 @@ def one_row(connection: Connection, query: str, *values: object) -> tuple[Any, .
     return connection.execute(query, values or None).fetchone() or ()
 
 
+def alter(connection: Connection, statements: Sequence[str]) -> None:
+    """Change the catalog, all or nothing, and log it. Raises ConnectorError if the user may not."""
+    if not (script := "; ".join(statements)):
+        return
+    try:
+        with connection.transaction():
+            # The table's other users queue up behind a statement that waits for its lock.
+            connection.execute(f"SET LOCAL lock_timeout = '1s'; {script}")
+    except psycopg.errors.InsufficientPrivilege as error:
+        raise ConnectorError(str(error), hint=ask_owner(statements)) from None
+    log.info("ran %s", script)
+
+
+def ask_owner(statements: Sequence[str]) -> str:
+    """The hint for statements that the source's user may not run."""
+    return f"ask the table's owner to run: {'; '.join(statements)}"
+
+
 class Command:
     """A command that takes long, or starts a COPY. psycopg has no calls for replication."""
 
@@ -69,6 +90,8 @@ class Command:
         self._libpq.send_query(text.encode())
         self._flush()
         self.has_ended = False
+        self.first_row: list[str] = []
+        """The result of a query, as text."""
 
     def wait_for_result(self) -> Chunks:
         """Yield empty chunks until the command has ended, or its COPY has begun."""
@@ -84,6 +107,9 @@ class Command:
                 raise psycopg.OperationalError("the server has ended the replication")
             if result.status == ExecStatus.FATAL_ERROR:
                 raise psycopg.errors.error_from_result(result)
+            if result.ntuples:
+                cells = (result.get_value(0, at) for at in range(result.nfields))
+                self.first_row = [(one or b"").decode() for one in cells]
 
     def read(self) -> tuple[list[bytes], bool]:
         """The COPY's next messages, and whether they fill a chunk. Waits briefly for the first."""

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
-from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.streams.connectors.protocols import MissedChangesError
 
 from .catalog import Table
-from .progress import START_ANEW, Progress
+from .progress import Progress
 from .records import Change
 
 _EPOCH_MS: Final = 946_684_800_000
@@ -27,6 +27,7 @@ _BEGIN: Final = struct.Struct(">QqI")
 _COMMIT: Final = struct.Struct(">9xQ")
 _COLUMN_TYPE: Final = struct.Struct(">Ii")
 _number_at: Final = struct.Struct(">I").unpack_from
+_NO_OID: Final = bytes(4)
 _IN_IDENTITY: Final = 1
 _UNCHANGED: Final = object()
 _DATA, _TEXT, _NULL, _NEW = b"wtnN"
@@ -36,6 +37,57 @@ _BEGINS, _COMMITS, _RELATION, _INSERT, _UPDATE, _DELETE, _TRUNCATE = b"BCRIUDT"
 def status_message(confirmed_lsn: int, now_ms: int) -> bytes:
     """Tells the server that it may forget what is before `confirmed_lsn`."""
     return _STATUS.pack(b"r", *[confirmed_lsn] * 3, (now_ms - _EPOCH_MS) * 1000, False)
+
+
+def relations_in(messages: Iterable[bytes]) -> set[int]:
+    """The oids of the tables that the messages describe. A description precedes the first change."""
+    found = (one for one in messages if one[0] == _DATA and one[_BODY - 1] == _RELATION)
+    return {_number_at(one, _BODY)[0] for one in found}
+
+
+class LogComparison:
+    """Compares the log between the slot and the source's position with what the source has read.
+
+    A slot is behind the position after a crash, and after a restore from a copy of the server's
+    disk. Only the log tells these apart. It must have the last transaction that was read, unless the
+    slot is past that, and no later transaction before the position.
+    """
+
+    def __init__(self, progress: Progress, slot_lsn: int) -> None:
+        assert progress.last_commit is not None
+        lsn, _, xid = progress.last_commit
+        self._expected = progress.last_commit if xid and slot_lsn <= lsn else None
+        self._end_lsn = progress.lsn
+        self._is_in_transaction = False
+        self.is_done = self._expected is None and max(lsn, slot_lsn) >= progress.lsn
+
+    def unread(self, messages: Iterable[bytes]) -> list[bytes]:
+        """The messages for the decoder. Raises MissedChangesError if the log differs."""
+        return [one for one in messages if self.is_done or self._is_needed(one)]
+
+    def _is_needed(self, message: bytes) -> bool:
+        if message[0] != _DATA:
+            sent_lsn, _ = _KEEPALIVE.unpack(message)
+            if self._expected is None:
+                self.is_done = sent_lsn >= self._end_lsn and not self._is_in_transaction
+            elif sent_lsn > self._expected[0]:
+                raise self._error("lacks the last transaction that was read")
+            return self.is_done
+        kind = message[_BODY - 1]
+        if kind == _BEGINS:
+            commit = _BEGIN.unpack_from(message, _BODY)
+            if self._expected is None and commit[0] < self._end_lsn:
+                raise self._error("has changes before the source's position that were never read")
+            if self._expected not in (None, commit):
+                raise self._error("lacks the last transaction that was read")
+            self._expected, self._is_in_transaction = None, True
+            self.is_done = commit[0] >= self._end_lsn
+        elif kind == _COMMITS:
+            self._is_in_transaction = False
+        return self.is_done or kind == _RELATION
+
+    def _error(self, problem: str) -> MissedChangesError:
+        return MissedChangesError(f"the server was restored from a copy: its log {problem}")
 
 
 class Decoder:
@@ -54,6 +106,8 @@ class Decoder:
         self._table = table
         self._progress = progress
         self._key_of = itemgetter(*table.key_places)
+        self._layouts: dict[bytes, tuple[Any, str, bool]] = {}
+        """The next three attributes for the table, or for each of its partitions, by oid."""
         self._pick: Callable[[Sequence[Any]], Sequence[Any]] = tuple
         """From the cells of a message to those of `table.columns`."""
         self._problem = ""
@@ -61,32 +115,49 @@ class Decoder:
         self._shows_old_key = True
         """Whether the replica identity has the primary key. If not, a change of the key is hidden."""
         self._seen_from: int | None = None
-        self._time_ms = self._count = 0
+        self._time_ms = self._count = self._xid = 0
 
     def feed(self, messages: Iterable[bytes]) -> None:
-        """Raises ConnectorError at a change that records cannot express. Those before it stand."""
-        progress, oid = self._progress, self._table.oid.to_bytes(4)
+        """Raises MissedChangesError at a change that records cannot express. Earlier ones stand."""
+        progress, oid = self._progress, _NO_OID
         for message in messages:
             if message[0] != _DATA:
                 self._keep_alive(message)
                 continue
             kind = message[_BODY - 1]
             if kind in (_INSERT, _UPDATE, _DELETE):
-                if message.startswith(oid, _BODY):
-                    self._count += 1
-                    if self._count > progress.open_count and self._seen_from != 0:
+                if not message.startswith(oid, _BODY):
+                    if (other := message[_BODY : _BODY + 4]) not in self._layouts:
+                        continue
+                    oid = other
+                    self._pick, self._problem, self._shows_old_key = self._layouts[oid]
+                self._count += 1
+                if self._count > progress.open_count:
+                    if self._seen_from != 0:
                         self._change(kind, message)
-                        progress.open_count = self._count
+                    if progress.new_partitions:
+                        self._explain_row(kind, int.from_bytes(oid))
+                    progress.open_count = self._count
             elif kind == _BEGINS:
                 self._begin(*_BEGIN.unpack_from(message, _BODY))
             elif kind == _COMMITS:
                 (progress.lsn,) = _COMMIT.unpack_from(message, _BODY)
                 progress.open_lsn = progress.open_count = 0
                 self.is_in_transaction = False
-            elif kind == _RELATION and message.startswith(oid, _BODY):
+            elif kind == _RELATION and self._is_followed(_number_at(message, _BODY)[0]):
                 self._relation(message)
+                oid = _NO_OID
             elif kind == _TRUNCATE:
                 self._truncate(message)
+
+    def _is_followed(self, oid: int) -> bool:
+        """The publication of a partitioned table has no other table."""
+        return self._table.is_partitioned or oid == self._table.oid
+
+    def _explain_row(self, kind: int, oid: int) -> None:
+        count = self._progress.new_partitions.get(oid)
+        if count is not None and kind != _UPDATE and count.snapshot.sees(self._xid):
+            count.unexplained -= 1 if kind == _INSERT else -1
 
     def _keep_alive(self, message: bytes) -> None:
         sent_lsn, wants_reply = _KEEPALIVE.unpack(message)
@@ -99,6 +170,7 @@ class Decoder:
         if commit_lsn != progress.open_lsn:
             progress.open_lsn, progress.open_count = commit_lsn, 0
         self.is_in_transaction, self._count, self._seen_from = True, 0, None
+        progress.last_commit, self._xid = (commit_lsn, time_us, xid), xid
         self._time_ms = _EPOCH_MS + time_us // 1000
         if commit_lsn > progress.overlap_lsn:
             progress.ranges.clear()
@@ -119,20 +191,22 @@ class Decoder:
             if message[at] & _IN_IDENTITY:
                 identity.add(name)
             at = end + 1 + _COLUMN_TYPE.size
-        self._shows_old_key = all(column.name in identity for column in self._table.key)
-        places, self._problem = [], ""
+        shows_old_key = all(column.name in identity for column in self._table.key)
+        places, problem = [], ""
         for column in self._table.columns:
             place, type_oid = found.get(column.name, (0, None))
             places.append(place)
             if type_oid != column.type_oid:
-                self._problem = f"has changed or lost its column {column.name!r}"
-        self._pick = itemgetter(*places) if len(places) > 1 else lambda cells: [cells[places[0]]]
+                problem = f"has changed or lost its column {column.name!r}"
+        pick = itemgetter(*places) if len(places) > 1 else lambda cells: [cells[places[0]]]
+        self._layouts[message[_BODY : _BODY + 4]] = pick, problem, shows_old_key
 
     def _truncate(self, message: bytes) -> None:
         (count,) = _number_at(message, _BODY)
         oids = struct.unpack_from(f">{count}I", message, _BODY + 5)
-        if self._table.oid in oids and self._seen_from != 0:
-            raise self._error("was truncated, and PostgreSQL does not say which rows it had")
+        if any(map(self._is_followed, oids)) and self._seen_from != 0:
+            what = "has a partition that was" if self._table.is_partitioned else "was"
+            raise self._error(f"{what} truncated, and PostgreSQL does not say which rows it had")
 
     def _change(self, kind: int, message: bytes) -> None:
         if self._problem:
@@ -164,8 +238,8 @@ class Decoder:
                 cells[at] = old[at]
         return cells
 
-    def _error(self, problem: str) -> ConnectorError:
-        return ConnectorError(f"table {self._table.name} {problem}", hint=START_ANEW)
+    def _error(self, problem: str) -> MissedChangesError:
+        return MissedChangesError(f"table {self._table.name} {problem}")
 
 
 def _tuple_at(message: bytes, at: int) -> tuple[list[Any], int]:

@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Final, Self
 
 import msgspec
 
-START_ANEW: Final = "to read the table anew, give the source a new name, and drop its old slot"
 _XID_COUNT: Final = 1 << 32
+
+
+class PublicationState(msgspec.Struct, frozen=True):
+    """The catalog's rows for a publication.
+
+    version: the transaction that last altered the publication's own row.
+    harmless: the settings in that row that do not affect which changes are sent.
+    entries: the oids of the entries that select the table, one of its parents, or their schemas.
+    """
+
+    oid: int
+    version: str
+    harmless: str
+    entries: list[int]
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -15,6 +29,13 @@ class Origin(msgspec.Struct, frozen=True):
 
     membership: the oid of the table's entry in the publication; 0 if that is for all tables.
     columns: the number and the type of each column that is read, by name.
+    partitions: the transaction that attached each partition, by its oid.
+    files: the file of the table, or of each partition, by its oid. A rewrite changes it.
+    column_versions: the transaction that last altered each column that is read.
+    labels: the values of the enums that are read, by their oid.
+    retired_slot: the slot before `slot=` was changed, until it is dropped.
+
+    The release 02b56778 did not store the fields that have defaults.
     """
 
     system_id: str
@@ -23,6 +44,16 @@ class Origin(msgspec.Struct, frozen=True):
     membership: int
     key: tuple[str, ...]
     columns: dict[str, tuple[int, str]]
+    publication: PublicationState | None = None
+    partitions: dict[int, str] = {}
+    files: dict[int, int] = {}
+    column_versions: dict[str, str] = {}
+    labels: dict[int, str] = {}
+    retired_slot: str = ""
+
+    def positions(self) -> dict[str, object]:
+        """A copy, for a chunk."""
+        return {"origin": msgspec.to_builtins(self, str_keys=True)}
 
 
 class Range(msgspec.Struct):
@@ -35,10 +66,28 @@ class Range(msgspec.Struct):
     running: frozenset[int]
     last_key: list[str] = []
 
+    @classmethod
+    def of_snapshot(cls, text: str) -> Self:
+        """From the text of `pg_current_snapshot`."""
+        _, xmax, running = text.split(":")
+        return cls(int(xmax), frozenset(int(xid) for xid in running.split(",") if xid))
+
     def sees(self, xid: int) -> bool:
         """Whether the rows have the changes of a committed transaction. Its id has only 32 bits."""
         age = (self.xmax - xid) % _XID_COUNT
         return 0 < age < _XID_COUNT // 2 and self.xmax - age not in self.running
+
+
+class RowCount(msgspec.Struct):
+    """The rows that a new partition had under a snapshot, which sees no commit after `lsn`.
+
+    unexplained: how many of these rows the changes that were read do not account for.
+    """
+
+    name: str
+    snapshot: Range
+    lsn: int
+    unexplained: int
 
 
 class Progress(msgspec.Struct):
@@ -48,6 +97,10 @@ class Progress(msgspec.Struct):
     open_lsn, open_count: so many changes are done of the transaction that commits there.
     ranges: one for each attempt at the snapshot. Each sees all that the one before it sees.
     overlap_lsn: no range sees a transaction that commits after it.
+    timeline: the server's timeline that these positions belong to; 0 if it is not known.
+    last_commit: the LSN, the time and the id of the last transaction that the slot has sent.
+        With an id of 0, the slot has sent no transaction since that LSN.
+    new_partitions: by oid, those that may have been attached with rows.
     """
 
     lsn: int
@@ -55,7 +108,18 @@ class Progress(msgspec.Struct):
     open_count: int = 0
     ranges: list[Range] = []
     overlap_lsn: int = 0
+    timeline: int = 0
+    last_commit: tuple[int, int, int] | None = None
+    new_partitions: dict[int, RowCount] = {}
 
     def positions(self) -> dict[str, object]:
         """A copy, for a chunk."""
-        return {"progress": msgspec.to_builtins(self)}
+        return {"progress": msgspec.to_builtins(self, str_keys=True)}
+
+
+def stored_in(positions: Mapping[str, object]) -> tuple[Origin, Progress]:
+    """Decode the positions of a source that has started before."""
+    return (
+        msgspec.convert(positions["origin"], Origin, str_keys=True),
+        msgspec.convert(positions["progress"], Progress, str_keys=True),
+    )

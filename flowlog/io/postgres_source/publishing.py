@@ -10,14 +10,14 @@ Source: PostgreSQL's manual, "CREATE PUBLICATION".
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from typing import Final, NamedTuple
-
-import psycopg
 
 from flowlog.streams.connectors.protocols import ConnectorError
 
+from . import ownership
 from .catalog import Table
-from .connection import Connection, one_row
+from .connection import Connection, alter, one_row
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
@@ -26,10 +26,13 @@ _CHECKS_GENERATED_FROM: Final = 180_000
 _WITH_GENERATED: Final = "(publish_generated_columns = stored)"
 _IDENTITY: Final = """
 SELECT relreplident::text, ARRAY(
-    SELECT unnest(indkey[0:indnkeyatts - 1]) FROM pg_index WHERE indrelid = pg_class.oid
-        AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
-)
-FROM pg_class WHERE oid = %s
+    SELECT attname::text FROM pg_attribute
+    WHERE attrelid = c.oid AND attnum = ANY(indkey[0:indnkeyatts - 1])
+), concat(relnamespace::regnamespace, '.', quote_ident(relname)),
+    coalesce((SELECT relname::text FROM pg_class WHERE oid = indexrelid), '')
+FROM pg_class c LEFT JOIN pg_index ON indrelid = c.oid
+    AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
+WHERE c.oid = %s
 """
 _GENERATED: Final = """
 SELECT min(quote_ident(attname)) FILTER (WHERE attgenerated = 's'),
@@ -47,6 +50,15 @@ ORDER BY pubname
 """`to_jsonb` reads columns that older versions lack. A partition may be published as its parent."""
 
 
+class _ReplicaIdentity(NamedTuple):
+    """`table` is quoted, and has its schema."""
+
+    kind: str
+    columns: list[str]
+    table: str
+    index_name: str
+
+
 class _Obstacle(NamedTuple):
     """Why writes fail under REPLICA IDENTITY FULL."""
 
@@ -54,72 +66,101 @@ class _Obstacle(NamedTuple):
     remedy: str
 
 
-def publish(connection: Connection, table: Table, slot: str) -> None:
-    """Set the replica identity, and create the publication if it is missing.
+class PublishingPlan(NamedTuple):
+    """`undo` reverts `statements`. `warnings` name the tables that cannot get the identity FULL."""
+
+    statements: list[str]
+    undo: list[str]
+    warnings: list[str]
+
+    def apply(self, connection: Connection) -> None:
+        """Raises ConnectorError if the user may not. Nothing is changed then."""
+        alter(connection, self.statements)
+        for warning in self.warnings:
+            log.warning("%s", warning)
+
+
+def plan(connection: Connection, table: Table, slot: str, owner: str) -> PublishingPlan:
+    """How to set the replica identities, and to create the publication if it is missing.
 
     Raises:
-        ConnectorError: the user may not, or the table's writes would fail. Nothing is changed.
+        ConnectorError: the table's writes would fail.
     """
-    statements = []
-    if _should_set_full_identity(connection, table):
-        statements.append(f"ALTER TABLE {table.name} REPLICA IDENTITY FULL")
-    if not one_row(connection, "SELECT 1 FROM pg_publication WHERE pubname = %s", slot):
+    statements: list[str] = []
+    undo: list[str] = []
+    warnings: list[str] = []
+    notes, identities = ownership.notes(connection), {}
+    # Of several sources on one table, the last that is removed restores the identity.
+    noted = {name: one for note in notes.values() for name, one in note.identities.items()}
+    for oid, identity in _identities(connection, table):
+        if _should_set_full_identity(connection, table, oid, identity, warnings):
+            statements.append(f"ALTER TABLE {identity.table} REPLICA IDENTITY FULL")
+            identities[identity.table] = identity.kind, identity.index_name
+            undo.append(ownership.set_identity(identity.table, identity.kind, identity.index_name))
+        elif identity.table in noted:
+            identities[identity.table] = noted[identity.table]
+    if not ownership.has_publication(connection, slot):
         # Also for a table without generated columns, which may get one later.
         options = f" WITH {_WITH_GENERATED}" if _checks_generated(connection) else ""
         statements.append(f'CREATE PUBLICATION "{slot}" FOR TABLE {table.name}{options}')
-    if not statements:
-        return
-    script = "; ".join(statements)
-    try:
-        with connection.transaction():
-            # The table's other users queue up behind a statement that waits for its lock.
-            connection.execute(f"SET LOCAL lock_timeout = '1s'; {script}")
-    except psycopg.errors.InsufficientPrivilege as error:
-        raise ConnectorError(str(error), hint=f"ask the table's owner to run: {script}") from None
-    log.info("ran %s", script)
+        statements.append(ownership.PublicationNote(owner, identities).statement(slot))
+        undo.append(f'DROP PUBLICATION "{slot}"')
+    elif statements and slot in notes:
+        identities = notes[slot].identities | identities
+        statements.append(ownership.PublicationNote(owner, identities).statement(slot))
+        undo.append(notes[slot].statement(slot))
+    return PublishingPlan(statements, undo, warnings)
 
 
 def why_writes_fail(connection: Connection, table: Table) -> str:
     """The cause and the remedy, if a later change has broken the published table. Else empty."""
-    identity, numbers = one_row(connection, _IDENTITY, table.oid) or (_FULL, [])
-    if identity == _FULL and (obstacle := _obstacle_to_full(connection, table)):
-        return f"its replica identity is FULL, and {obstacle.cause}; {obstacle.remedy}, or {_use_key(table)}"
-    if identity != _FULL and not numbers:
-        return f"it is published without a replica identity; {_use_key(table)}"
+    for oid, identity in _identities(connection, table):
+        refusal = f"PostgreSQL refuses updates or deletes of {identity.table}"
+        if identity.kind == _FULL and (obstacle := _obstacle_to_full(connection, oid)):
+            return f"{refusal}: its replica identity is FULL, and {obstacle.cause}; {obstacle.remedy}, or {_use_key(identity)}"
+        if identity.kind != _FULL and not identity.columns:
+            return f"{refusal}: it is published without a replica identity; {_use_key(identity)}"
     return ""
 
 
-def _should_set_full_identity(connection: Connection, table: Table) -> bool:
-    identity, numbers = one_row(connection, _IDENTITY, table.oid)
+def _identities(connection: Connection, table: Table) -> Iterator[tuple[int, _ReplicaIdentity]]:
+    """A partition does not inherit the identity of its parent."""
+    for oid in table.leaves:
+        if row := one_row(connection, _IDENTITY, oid):
+            yield oid, _ReplicaIdentity(*row)
+
+
+def _should_set_full_identity(
+    connection: Connection, table: Table, oid: int, identity: _ReplicaIdentity, warnings: list[str]
+) -> bool:
     # An update leaves out large values that it does not change. Only the whole old row has them.
     # A column that is too short for them may be made longer.
     large = [one.name for one in table.columns if one.may_be_large and one not in table.key]
-    if identity == _DEFAULT and not large:
+    if identity.kind == _DEFAULT and not large:
         return False
-    if (obstacle := _obstacle_to_full(connection, table)) is None:
-        return bool(identity != _FULL)
-    problem = f"{table.name} cannot be published with REPLICA IDENTITY FULL: {obstacle.cause}, so its updates would fail"
-    if not all(one.number in numbers for one in table.key):
+    if (obstacle := _obstacle_to_full(connection, oid)) is None:
+        return identity.kind != _FULL
+    problem = f"{identity.table} cannot be published with REPLICA IDENTITY FULL: {obstacle.cause}, so its updates would fail"
+    if not all(one.name in identity.columns for one in table.key):
         raise ConnectorError(
             problem,
-            hint=f"{obstacle.remedy}. Or, if the primary key suits all its publications, {_use_key(table)}",
+            hint=f"{obstacle.remedy}. Or, if the primary key suits all its publications, {_use_key(identity)}",
         )
     if large:
-        log.warning(
-            "%s. The source will stop if an update leaves a large value of %s unchanged."
-            " To prevent that, %s, and then set that identity",
-            *(problem, ", ".join(large), obstacle.remedy),
+        warnings.append(
+            f"{problem}. The source will stop if an update leaves a large value of {', '.join(large)}"
+            f" unchanged. To prevent that, {obstacle.remedy}, and then set that identity"
         )
     return False
 
 
-def _obstacle_to_full(connection: Connection, table: Table) -> _Obstacle | None:
+def _obstacle_to_full(connection: Connection, oid: int) -> _Obstacle | None:
     stored = virtual = None
     if _checks_generated(connection):
-        stored, virtual = one_row(connection, _GENERATED, table.oid)
+        stored, virtual = one_row(connection, _GENERATED, oid)
     if virtual:
         return _Obstacle(f"its column {virtual} is virtual", "replace that column by a stored one")
-    for name, has_list, has_generated in connection.execute(_PUBLICATIONS, {"oid": table.oid}):
+    for name, has_list, has_generated in connection.execute(_PUBLICATIONS, {"oid": oid}):
         if has_list:
             return _Obstacle(f"publication {name} has a column list", "remove that list")
         if stored and not has_generated:
@@ -134,5 +175,5 @@ def _checks_generated(connection: Connection) -> bool:
     return connection.info.server_version >= _CHECKS_GENERATED_FROM
 
 
-def _use_key(table: Table) -> str:
-    return f"run ALTER TABLE {table.name} REPLICA IDENTITY DEFAULT"
+def _use_key(identity: _ReplicaIdentity) -> str:
+    return f"run ALTER TABLE {identity.table} REPLICA IDENTITY DEFAULT"

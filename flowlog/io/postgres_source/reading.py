@@ -4,20 +4,29 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import closing
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
+import psycopg
+from msgspec.structs import replace
 
-from flowlog.schema.annotations import field_annotations
 from flowlog.schema.model import DataType
-from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError, SourceRun
+from flowlog.streams.connectors.protocols import (
+    SNAPSHOT_POSITION,
+    Chunk,
+    ConnectorError,
+    MissedChangesError,
+    SourceRun,
+)
 
-from . import catalog, publishing, snapshot
-from .connection import Chunks, Command, Connection, connect, one_row, translated
-from .pgoutput import Decoder, status_message
-from .progress import Origin, Progress
+from . import catalog, continuity, partitions, publishing, slots, snapshot
+from .connection import Chunks, Command, connect, one_row, translated
+from .pgoutput import Decoder, LogComparison, relations_in, status_message
+from .progress import Origin, Progress, stored_in
 from .records import Change, RecordMaker, row_type
+from .setup import SourceSetup, describe
 
 if TYPE_CHECKING:
     from . import PostgresSource
@@ -28,120 +37,190 @@ IDLE_S: Final = 5.0
 """How often the table is checked, and the slot of an idle table moves on."""
 STATUS_S: Final = 1.0
 _PAUSE_S: Final = 0.01
+_LEAVES_PER_CHECK: Final = 10
 
 
 def read_table(source: PostgresSource, run: SourceRun) -> Chunks:
     """Implement `Source.read`."""
     with translated(source.url), connect(source.url) as connection:
         catalog.check_server(connection)
-        yield from _Reader(source, run, connection).read()
-
-
-def check_table(source: PostgresSource, run: SourceRun) -> None:
-    """Implement `CheckedSource.check_start`."""
-    with translated(source.url), connect(source.url) as connection:
-        catalog.check_server(connection)
-        _Reader(source, run, connection).check()
+        setup = SourceSetup(source, run, connection)
+        reported_s = -inf
+        with closing(_Reader(setup).read()) as chunks:
+            for chunk in chunks:
+                if time.monotonic() - reported_s > IDLE_S:
+                    reported_s = time.monotonic()
+                    run.report_held_bytes(slots.held_bytes(connection, setup.slot_names))
+                yield chunk
 
 
 def read_type(source: PostgresSource) -> DataType:
     """Implement `DescribedSource.data_type`."""
     with translated(source.url), connect(source.url) as connection:
-        return row_type(connection, _describe(source, connection), source.value_type)
-
-
-def _describe(source: PostgresSource, connection: Connection) -> catalog.Table:
-    path = [source.schema, source.table] if source.schema else [source.table]
-    fields = list(field_annotations(source.value_type))
-    return catalog.describe(connection, path, fields, source.key_names)
+        return row_type(connection, describe(source, connection), source.value_type)
 
 
 class _Reader:
-    def __init__(self, source: PostgresSource, run: SourceRun, connection: Connection) -> None:
-        self._source = source
-        self._run = run
-        self._connection = connection
-        self._slot = source.slot or catalog.slot_name(run.app, run.name)
-        self._table = _describe(self._source, self._connection)
-        self._maker = RecordMaker(connection, self._table, source)
+    """Long commands get connections of their own, so that the first is always free for checks."""
+
+    _origin: Origin
+    _progress: Progress
+
+    def __init__(self, setup: SourceSetup) -> None:
+        self._setup = setup
+        self._url = setup.source.url
+        self._run = setup.run
+        self._connection = setup.connection
+        self._server = continuity.identify(self._url)
+        self._table = describe(setup.source, self._connection)
+        self._maker = RecordMaker(self._connection, self._table, setup.source)
         self._confirmed_lsn = 0
         """The `lsn` of the last progress that is committed."""
         self._logged_refusal = ""
+        self._leaves_to_check: list[catalog.TablePartition] = []
 
     def read(self) -> Chunks:
-        connection, positions = self._connection, self._run.positions
-        # Before anything is changed, this shows that the user may replicate.
-        with connect(self._source.url, replication="database") as replication:
-            (system_id, *_) = one_row(replication, "IDENTIFY_SYSTEM")
-            if not positions:
-                publishing.publish(connection, self._table, self._slot)
-                origin = catalog.origin_of(connection, self._table, self._slot, system_id)
-                yield from self._create_slot(replication)
-                progress = Progress(catalog.slot_lsn(connection, self._slot) or 0)
-                positions = {"origin": msgspec.to_builtins(origin), **progress.positions()}
-                yield Chunk(positions=positions)
-        origin = msgspec.convert(positions["origin"], Origin)
-        progress = msgspec.convert(positions["progress"], Progress)
-        self._check_table(origin, system_id)
-        catalog.check_slot(connection, self._slot, progress.lsn)
-        if SNAPSHOT_POSITION not in positions:
-            yield from snapshot.copy_rows(connection, self._table, self._maker, progress)
-        with connect(self._source.url, replication="database") as replication:
-            yield from self._follow(replication, origin, progress)
+        setup = self._setup
+        if self._run.positions:
+            self._origin, self._progress = stored_in(self._run.positions)
+        else:
+            if self._run.is_resync:
+                setup.clear_for_resync(self._table)
+            self._origin = yield from setup.prepare(self._table, self._server)
+            self._progress = Progress(slots.slot_lsn(self._connection, setup.slot) or 0)
+        progress = self._progress
+        continuity.check_log(self._connection, self._server, self._origin, progress)
+        progress.timeline = self._server.timeline
+        progress.last_commit = progress.last_commit or (progress.lsn, 0, 0)
+        if not self._run.positions:
+            yield self._positions()
+        slots.check_slot(self._connection, self._origin.slot, progress.lsn)
+        yield from self._check_table()
+        for stray in setup.strays():
+            log.warning("%s; %s", stray.message, stray.hint)
+        if SNAPSHOT_POSITION not in self._run.positions:
+            yield from self._copy()
+        yield from self._drop_retired_slot()
+        if self._origin.slot != setup.slot:
+            yield from self._change_slot()
+        yield from self._follow()
 
-    def check(self) -> None:
-        with connect(self._source.url, replication="database") as replication:
-            (system_id, *_) = one_row(replication, "IDENTIFY_SYSTEM")
-        if positions := self._run.positions:
-            self._check_table(msgspec.convert(positions["origin"], Origin), system_id)
+    def _positions(self) -> Chunk[Any, Any]:
+        return Chunk(positions=self._origin.positions() | self._progress.positions())
 
-    def _check_table(self, origin: Origin, system_id: str) -> None:
-        """The slot says nothing of a table that is dropped, or leaves the publication."""
-        table = _describe(self._source, self._connection)
-        now = catalog.origin_of(self._connection, table, self._slot, system_id)
-        catalog.check_origin(table, origin, now)
-        refusal = publishing.why_writes_fail(self._connection, table)
+    def _copy(self) -> Chunks:
+        try:
+            with translated(self._url), connect(self._url) as connection:
+                snapshot.check_rights(connection, self._table)
+                yield from snapshot.copy_rows(connection, self._table, self._maker, self._progress)
+        except ConnectorError:
+            if not any(one.last_key for one in self._progress.ranges):  # No row needs the slot.
+                yield Chunk(positions={"origin": None, "progress": None})
+                self._setup.retire(self._origin.slot)
+            raise
+
+    def _change_slot(self) -> Chunks:
+        """Read the old slot up to a place from which the new slot has all changes."""
+        new = yield from self._setup.prepare(self._table, self._server)
+        (until_lsn,) = one_row(self._connection, "SELECT pg_current_wal_flush_lsn() - '0/0'")
+        yield from self._follow(int(until_lsn))
+        yield from self._check_table()
+        self._origin = replace(
+            self._origin,
+            slot=new.slot,
+            membership=new.membership,
+            publication=new.publication,
+            retired_slot=self._origin.slot,
+        )
+        self._progress.last_commit = self._progress.lsn, 0, 0
+        yield self._positions()
+        yield from self._drop_retired_slot()
+
+    def _drop_retired_slot(self) -> Chunks:
+        if self._origin.retired_slot:
+            self._setup.retire(self._origin.retired_slot)
+            self._origin = replace(self._origin, retired_slot="")
+            yield self._positions()
+
+    def _check_table(self) -> Chunks:
+        """Compare the catalog with the origin. Every change that was decoded must have been yielded."""
+        table, before = describe(self._setup.source, self._connection), self._origin
+        now = continuity.check_origin(self._connection, table, before)
+        if added := [one for one in table.partitions if one.oid not in before.partitions]:
+            yield from partitions.admit(self._setup, table, added, before.slot, self._progress)
+        self._log_refused_writes(table)
+        if now != before:
+            self._origin = now
+            yield self._positions()
+
+    def _log_refused_writes(self, table: catalog.Table) -> None:
+        """A table may have thousands of partitions, so each call checks only the next few."""
+        waiting = self._leaves_to_check or list(table.partitions)
+        some, self._leaves_to_check = waiting[:_LEAVES_PER_CHECK], waiting[_LEAVES_PER_CHECK:]
+        refusal = publishing.why_writes_fail(self._connection, table.with_only(some))
         if refusal and refusal != self._logged_refusal:
-            log.error("PostgreSQL refuses updates or deletes of %s: %s", table.name, refusal)
+            log.error("%s", refusal)
         self._logged_refusal = refusal
 
-    def _create_slot(self, replication: Connection) -> Chunks:
-        if catalog.slot_lsn(self._connection, self._slot) is None:
-            log.info("creating slot %s; this waits for open transactions to end", self._slot)
-            create = f'CREATE_REPLICATION_SLOT "{self._slot}" LOGICAL pgoutput NOEXPORT_SNAPSHOT'
-            yield from Command(replication, create).wait_for_result()
-        yield from snapshot.wait_for_older_transactions(self._connection, self._run.wait)
+    def _check_partitions(self, oids: set[int]) -> Chunks:
+        """A partition must be admitted before its first change is decoded."""
+        if oids.difference(self._origin.partitions):
+            yield from self._check_table()
+        if oids.difference(self._origin.partitions):  # Its creation may not be visible yet.
+            yield from snapshot.wait_for_older_transactions(self._connection, self._run.wait)
+            yield from self._check_table()
+        if oids.difference(self._origin.partitions):
+            raise MissedChangesError(f"table {self._table.name} {continuity.LOST_PARTITION}")
 
-    def _follow(self, replication: Connection, origin: Origin, progress: Progress) -> Chunks:
-        slot, (high, low) = self._slot, divmod(progress.lsn, 1 << 32)
-        command = Command(
-            replication,
-            f'START_REPLICATION SLOT "{slot}" LOGICAL {high:X}/{low:X}'
-            f" (proto_version '1', publication_names '\"{slot}\"')",
+    def _follow(self, until_lsn: float = inf) -> Chunks:
+        slot, progress = self._origin.slot, self._progress
+        assert progress.last_commit is not None
+        high, low = divmod(min(progress.lsn, progress.last_commit[0]), 1 << 32)
+        with connect(self._url, replication="database") as replication:
+            # With several hosts in the URL, this connection may have reached a new primary.
+            if continuity.identity_of(replication) != self._server:
+                raise ConnectionError(f"{self._url} leads to another server than a moment ago")
+            yield from slots.enable_failover(self._connection, replication, slot)
+            command = Command(
+                replication,
+                f'START_REPLICATION SLOT "{slot}" LOGICAL {high:X}/{low:X}'
+                f" (proto_version '1', publication_names '\"{slot}\"')",
+            )
+            try:
+                yield from command.wait_for_result()
+                yield from self._stream(command, until_lsn)
+            except (
+                psycopg.errors.UndefinedObject,
+                psycopg.errors.ObjectNotInPrerequisiteState,
+                psycopg.errors.UndefinedFile,
+            ) as error:
+                # The slot, the publication or a part of the log is gone.
+                text = self._url.text_of(error)
+                raise MissedChangesError(f"slot {slot} cannot be read: {text}") from None
+
+    def _stream(self, command: Command, until_lsn: float) -> Chunks:
+        progress = self._progress
+        # Nobody else can move the slot now.
+        slot_lsn = reported_lsn = slots.check_slot(
+            self._connection, self._origin.slot, progress.lsn
         )
-        yield from command.wait_for_result()
-        catalog.check_slot(self._connection, slot, progress.lsn)  # Nobody else can move it now.
-        decoder = Decoder(self._table, progress)
-        self._confirmed_lsn = reported_lsn = progress.lsn
+        decoder, comparison = Decoder(self._table, progress), LogComparison(progress, slot_lsn)
+        self._confirmed_lsn = progress.lsn
         reported_s = checked_s = time.monotonic()
         while not command.has_ended:
             now_s = time.monotonic()
-            if (
-                reported_lsn != self._confirmed_lsn
-                or now_s - reported_s > STATUS_S
-                or decoder.wants_reply
-            ):
-                reported_lsn, reported_s, decoder.wants_reply = self._confirmed_lsn, now_s, False
-                command.send(status_message(reported_lsn, time.time_ns() // 1_000_000))
-            messages, is_full = command.read()
-            try:
-                decoder.feed(messages)
-            except ConnectorError:
-                yield self._chunk(decoder, progress, has_more=False)
-                raise
             if is_due := now_s - checked_s > IDLE_S:
-                checked_s = now_s
-                self._check_table(origin, origin.system_id)
+                yield from self._check_table()
+                checked_s = time.monotonic()
+            # A slot that moved before the comparison would hide a restore from the next start.
+            lsn = self._confirmed_lsn if comparison.is_done else slot_lsn
+            if reported_lsn != lsn or now_s - reported_s > STATUS_S or decoder.wants_reply:
+                reported_lsn, reported_s, decoder.wants_reply = lsn, now_s, False
+                command.send(status_message(lsn, time.time_ns() // 1_000_000))
+            messages, is_full = command.read()
+            if not comparison.is_done:
+                messages = comparison.unread(messages)
+            yield from self._decode(decoder, messages)
             has_moved = progress.lsn != self._confirmed_lsn
             # A server that shuts down asks for replies until all that it has sent is confirmed.
             if decoder.changes or (has_moved and (is_due or decoder.wants_reply)):
@@ -150,8 +229,20 @@ class _Reader:
                 yield Chunk()
                 if messages and not is_full:  # Each commit to any table brings a message.
                     self._run.wait(_PAUSE_S)
+            if comparison.is_done and progress.lsn >= until_lsn and not progress.open_lsn:
+                return
         yield from command.wait_for_result()
-        raise ConnectionError(f"{self._source.url} has ended the replication")
+        raise ConnectionError(f"{self._url} has ended the replication")
+
+    def _decode(self, decoder: Decoder, messages: list[bytes]) -> Chunks:
+        if self._table.is_partitioned:
+            yield from self._check_partitions(relations_in(messages))
+        try:
+            decoder.feed(messages)
+            partitions.check_counts(self._table, self._progress)
+        except ConnectorError:
+            yield self._chunk(decoder, self._progress, has_more=False)
+            raise
 
     def _chunk(self, decoder: Decoder, progress: Progress, *, has_more: bool) -> Chunk[Any, Any]:
         """Take the decoder's changes, without those that the snapshot has."""

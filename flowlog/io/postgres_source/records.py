@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from decimal import Decimal
@@ -110,6 +111,17 @@ def row_type(connection: Connection, table: Table, value_type: Any) -> DataType:
     """The type of the class, with the digits and the zones that the table's columns declare."""
     fields = (DataField(name, one) for name, (_, one) in _column_types(connection, table).items())
     return refined(describe(value_type), DataType("record", fields=tuple(fields)))
+
+
+def rounded_columns(connection: Connection, table: Table, value_type: Any) -> list[str]:
+    """The `numeric` columns that are read as `float`, although they can have more digits."""
+    stored = {name: _innermost(one) for name, (_, one) in _column_types(connection, table).items()}
+    return [
+        one.name
+        for one in describe(value_type).fields
+        if (stored[one.name].kind, _innermost(one.type).kind) == ("decimal", "float")
+        and not 0 < (stored[one.name].precision or 0) <= sys.float_info.dig
+    ]
 
 
 def _column_types(connection: Connection, table: Table) -> dict[str, tuple[int, DataType]]:

@@ -14,15 +14,21 @@ from typing import Final
 from psycopg import RawCursor
 from psycopg.sql import Identifier, Literal
 
-from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk
+from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError
 
 from .catalog import Column, Table
-from .connection import WAIT_S, Chunks, Command, Connection, one_row
+from .connection import WAIT_S, Chunks, Command, Connection, ask_owner, one_row
 from .progress import Progress, Range
 from .records import Cells, Change, RecordMaker
 
 _ESCAPE: Final = re.compile(rb"\\(.)")
 _ESCAPED: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
+_MAY_READ_COLUMNS: Final = """
+SELECT has_table_privilege(%s::oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
+    AND bool_and(has_column_privilege(%s::oid, name, 'SELECT'))
+FROM unnest(%s::text[]) name
+"""
+"""Rights on the columns suffice only together with a right that allows LOCK."""
 _SNAPSHOT: Final = """
 SELECT pg_current_snapshot()::text, (pg_current_wal_insert_lsn() - '0/0')::bigint,
     (extract(epoch FROM statement_timestamp()) * 1000)::bigint
@@ -38,6 +44,23 @@ def wait_for_older_transactions(connection: Connection, wait: Callable[[float], 
         wait(WAIT_S)
 
 
+def check_rights(connection: Connection, table: Table) -> None:
+    """Raises ConnectorError unless the user can read all rows. It takes no lock."""
+    query = "SELECT has_table_privilege(%s::oid, 'SELECT'), row_security_active(%s::oid), quote_ident(user)"
+    may_read, has_policy, user = one_row(connection, query, table.oid, table.oid)
+    if has_policy:
+        raise ConnectorError(
+            f"row security may hide rows of {table.name} from the user {user}",
+            hint=f"ask an administrator to run: ALTER ROLE {user} BYPASSRLS",
+        )
+    names = [one.name for one in table.columns]
+    if not may_read and not one_row(connection, _MAY_READ_COLUMNS, table.oid, table.oid, names)[0]:
+        raise ConnectorError(
+            f"the user {user} may not read {table.name}",
+            hint=ask_owner([f"GRANT SELECT ON {table.name} TO {user}"]),
+        )
+
+
 def copy_rows(
     connection: Connection, table: Table, maker: RecordMaker, progress: Progress
 ) -> Chunks:
@@ -46,9 +69,8 @@ def copy_rows(
     begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK {table.name} IN ACCESS SHARE MODE"
     yield from Command(connection, begin).wait_for_result()
     snapshot, progress.overlap_lsn, time_ms = one_row(connection, _SNAPSHOT)
-    _, xmax, running = snapshot.split(":")
     command = Command(connection, _copy_statement(table, progress.ranges))
-    current = Range(int(xmax), frozenset(int(xid) for xid in running.split(",") if xid))
+    current = Range.of_snapshot(snapshot)
     progress.ranges.append(current)
     yield from command.wait_for_result()
     while not command.has_ended:

@@ -61,6 +61,13 @@ def server():
         yield server
 
 
+@pytest.fixture(scope="module", params=["older", "newest"])
+def each_server(request):
+    is_newest = request.param == "newest"
+    with PostgresServer({"fsync": "off"}, wal_level="logical", newest=is_newest) as server:
+        yield server
+
+
 @pytest.fixture
 def pg(server):
     name = f"db{uuid4().hex}"

@@ -4,6 +4,8 @@ import json
 import time as clock
 from dataclasses import dataclass
 
+import pytest
+
 import flowlog as fl
 from tests.e2e.waiting import wait_until
 
@@ -22,16 +24,25 @@ class Reader:
     def __init__(self, db, value=Item, table="t", **options):
         self.db, self.source = db, fl.io.postgres(db.url, table=table, value=value, **options)
         self.positions, self.records, self.bad_rows, self.chunks = {}, [], [], None
+        self.is_resync, self.held_bytes = False, []
+
+    def run(self, name="my-rows"):
+        return fl.io.SourceRun(
+            app="shop",
+            name=name,
+            positions=dict(self.positions),
+            wait=clock.sleep,
+            is_resync=self.is_resync,
+            report_held_bytes=self.held_bytes.append,
+        )
 
     def step(self, *, commit=True):
         if self.chunks is None:
-            run = fl.io.SourceRun(
-                app="shop", name="my-rows", positions=dict(self.positions), wait=clock.sleep
-            )
-            self.chunks = self.source.read(run)
+            self.chunks = self.source.read(self.run())
         chunk = next(self.chunks)
         if commit:
-            self.positions |= json.loads(json.dumps(chunk.positions))
+            merged = self.positions | json.loads(json.dumps(chunk.positions))
+            self.positions = {name: one for name, one in merged.items() if one is not None}
             self.records += [(one.key, one.value) for one in chunk.records]
             self.bad_rows += chunk.bad_rows
             if chunk.on_commit:
@@ -52,11 +63,27 @@ class Reader:
         taken, self.records = self.records, []
         return taken
 
+    def expect_missed(self, problem):
+        """The source stops, also at its next start. After a resync it follows the table `t` again."""
+        for _ in range(2):
+            with pytest.raises(fl.io.MissedChangesError, match=problem):
+                self.until(lambda: False)
+            self.stop()
+        assert self.resync() == dict(self.db.sql("SELECT id, name FROM t"))
+        self.db.sql("INSERT INTO t (id, name) VALUES (0, 'later')")
+        assert self.take(1) == [(0, Item(0, "later"))]
+
+    def resync(self):
+        self.positions, self.records, self.is_resync = {}, [], True
+        self.copy()
+        self.is_resync = False
+        return {key: item.name for key, item in self.take(0)}
+
     def stop(self):
         if self.chunks is not None:
             self.chunks.close()
         self.chunks = None
-        active = "SELECT 1 FROM pg_replication_slots WHERE active"
+        active = "SELECT 1 FROM pg_replication_slots WHERE active AND slot_type = 'logical'"
         wait_until(lambda: not self.db.sql(active), what="a free slot")
 
     def close(self):

@@ -362,7 +362,10 @@ def test_a_server_whose_log_ends_before_the_position_is_an_error(pg, items):
         ("(id int, name text)", "needs a primary key"),
         ("(id int, name text PRIMARY KEY)", r"primary key of t is \(name\), not \(id\)"),
         ("(id int PRIMARY KEY)", "no column 'name'"),
-        ("(id int PRIMARY KEY, name text) PARTITION BY HASH (id)", "not a plain table"),
+        (
+            "(id int PRIMARY KEY, name text); CREATE TABLE child () INHERITS (t)",
+            "not a plain table",
+        ),
     ],
 )
 def test_a_table_that_cannot_be_followed_is_left_alone(pg, table, problem):

@@ -11,7 +11,6 @@ import flowlog as fl
 from flowlog.io.postgres_source import catalog, publishing
 from tests.io.databases.database import Database
 from tests.io.databases.reader import SLOT, Item, Reader
-from tests.servers.postgres import PostgresServer
 
 pytestmark = pytest.mark.servers
 
@@ -45,11 +44,9 @@ PUBLICATIONS = [
 WRITES = {"UPDATE t SET name = 'x'", "DELETE FROM t"}
 
 
-@pytest.fixture(scope="module", params=["installed", "newest"])
-def server(request):
-    is_newest = request.param == "newest"
-    with PostgresServer({"fsync": "off"}, wal_level="logical", newest=is_newest) as server:
-        yield server
+@pytest.fixture
+def server(each_server):
+    return each_server
 
 
 def allowed_writes(connection):
@@ -74,7 +71,7 @@ def test_no_combination_of_identity_columns_and_publication_loses_a_write(pg):
                 before = allowed_writes(db)
                 table = catalog.describe(db, ["t"], ["id", "name"], ["id"])
                 try:
-                    publishing.publish(db, table, SLOT)
+                    publishing.plan(db, table, SLOT, "shop/my-rows").apply(db)
                 except fl.io.ConnectorError:
                     assert case[0] in ("FULL", "NOTHING", "USING INDEX by_other"), case
                     continue
