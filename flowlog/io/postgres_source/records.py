@@ -23,7 +23,7 @@ from flowlog.schema.model import DataField, DataType, refined
 from flowlog.schema.sql import type_of_postgres
 from flowlog.streams.connectors.protocols import BadRow
 from flowlog.streams.records import Rec
-from flowlog.streams.serdes.resolve import serde_for, without_none
+from flowlog.streams.serdes.resolve import key_serde_for, serde_for, without_none
 from flowlog.streams.serdes.typed_json import models_in
 
 from .catalog import Table
@@ -68,6 +68,7 @@ class RecordMaker:
         ]
         self._key_places = [list(fields).index(name) for name in source.key_names]
         self._key_type = source.key_type
+        self._encode_key = key_serde_for(source.key_type).encode
         self._names, self._value_of = _builder(source.value_type)
 
     def records(self, changes: Iterable[Change]) -> tuple[list[Rec[Any, Any]], list[BadRow]]:
@@ -104,7 +105,17 @@ class RecordMaker:
         key = ", ".join(str(texts[at]) for at in self._key_places)
         row = {column.name: text for column, text in zip(self._table.columns, texts, strict=True)}
         place = f"{self._table.name}, key {key[:100]!r}"
-        return BadRow(error, place, msgspec.json.encode(row), key.encode())
+        return BadRow(
+            error, place, msgspec.json.encode(row), self._topic_key(cells) or key.encode()
+        )
+
+    def _topic_key(self, cells: Cells) -> bytes | None:
+        """The key as the topic has it, so that a resync does not take a bad row for a deleted one."""
+        try:
+            key = itemgetter(*self._key_places)(self._decoded(self._load(self._key_alone(cells))))
+            return self._encode_key(msgspec.convert(key, self._key_type))
+        except Exception:  # The key may be what is wrong with the row.
+            return None
 
 
 def row_type(connection: Connection, table: Table, value_type: Any) -> DataType:

@@ -262,6 +262,15 @@ def test_kills_during_the_snapshot_and_in_transactions_repeat_and_lose_nothing(
 
 
 @servers
+def test_a_bad_row_has_the_key_that_its_record_would_have(pg):
+    pg.sql("CREATE TABLE t (shop text, till numeric, version int, PRIMARY KEY (shop, till))")
+    pg.sql("INSERT INTO t VALUES ('a', 1, NULL), ('a', 1.5, 0)")
+    with closing(Reader(pg, Versioned, key=("shop", "till"))) as reader:
+        reader.copy()
+    assert [bad.key for bad in reader.bad_rows] == [b'["a",1]', b"a, 1.5"]
+
+
+@servers
 def test_a_huge_transaction_comes_in_bounded_chunks(pg, items):
     items.copy()
     pg.sql("INSERT INTO t SELECT n, repeat('x', 10000) FROM generate_series(2, 1000) n")
