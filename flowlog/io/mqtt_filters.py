@@ -76,7 +76,7 @@ class CopyCounter:
         if not (known := self._identifiers.intersection(identifiers)):
             return False
         key = topic, blake2b(payload, digest_size=16).digest(), is_retained
-        counts = self._counts[key] = self._counts.pop(key, None) or Counter()
+        counts = self._counts[key] = self._counts.pop(key, Counter())
         if len(self._counts) > _REMEMBERED_MAX:
             self._counts.popitem(last=False)
         published = max(counts.values(), default=0)

@@ -203,7 +203,9 @@ class Session:
 
     def _is_copy(self, message: paho.MQTTMessage) -> bool:
         identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
-        return self._copies.is_copy(message.topic, message.payload, message.retain, identifiers)
+        return self._copies.is_copy(
+            message.topic, bytes(message.payload), message.retain, identifiers
+        )
 
     def _record_of(self, message: paho.MQTTMessage) -> Rec[str, Any] | BadRow:
         serde, topic, payload = self._run.serde, message.topic, bytes(message.payload)
@@ -225,7 +227,7 @@ class Session:
         """A message that no filter matches, or that arrives twice, hints at an old subscription."""
         for message in messages:
             topic = message.topic
-            last, self._last_message = self._last_message, (topic, message.payload)
+            last, self._last_message = self._last_message, (topic, bytes(message.payload))
             is_suspect = last == self._last_message or not self._filters.matches(topic)
             if is_suspect and topic not in self._swept_topics:
                 self._sweep(topic)

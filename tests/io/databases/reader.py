@@ -83,7 +83,9 @@ class Reader:
         if self.chunks is not None:
             self.chunks.close()
         self.chunks = None
-        active = "SELECT 1 FROM pg_replication_slots WHERE active AND slot_type = 'logical'"
+        # A server process that has not taken the slot yet may still do so.
+        active = """SELECT FROM pg_replication_slots WHERE active AND slot_type = 'logical'
+            UNION SELECT FROM pg_stat_replication WHERE application_name = 'flowlog'"""
         wait_until(lambda: not self.db.sql(active), what="a free slot")
 
     def close(self):

@@ -5,6 +5,7 @@ from contextlib import closing
 import psycopg
 import pytest
 
+import flowlog as fl
 from flowlog.io.postgres_source import connection, reading
 from tests.e2e.waiting import wait_until
 from tests.io.databases.database import Database
@@ -110,7 +111,7 @@ def test_a_slot_holds_the_log_until_the_server_gives_it_up(reader):
     wait_until(is_lost, what="the loss of the slot")
     pg.sql("ALTER SYSTEM RESET max_slot_wal_keep_size")
     pg.sql("SELECT pg_reload_conf()")
-    with pytest.raises(ConnectionError):
+    with pytest.raises((ConnectionError, fl.io.MissedChangesError)):  # The server ends its reader.
         reader.until(lambda: False)
     reader.stop()
     reader.expect_missed(f"slot {SLOT} is lost")
