@@ -21,6 +21,7 @@ _EPOCH_MS: Final = 946_684_800_000
 """PostgreSQL counts time from the year 2000."""
 _BODY: Final = 26
 """Where a message's fields begin: after "w", two LSNs, a time and the message's kind."""
+_KIND: Final = _BODY - 1
 _KEEPALIVE: Final = struct.Struct(">xQ8x?")
 _STATUS: Final = struct.Struct(">cQQQq?")
 _BEGIN: Final = struct.Struct(">QqI")
@@ -32,6 +33,7 @@ _IN_IDENTITY: Final = 1
 _UNCHANGED: Final = object()
 _DATA, _TEXT, _NULL, _NEW = b"wtnN"
 _BEGINS, _COMMITS, _RELATION, _INSERT, _UPDATE, _DELETE, _TRUNCATE = b"BCRIUDT"
+_ROW_KINDS: Final = _INSERT, _UPDATE, _DELETE
 
 
 def status_message(confirmed_lsn: int, now_ms: int) -> bytes:
@@ -41,7 +43,7 @@ def status_message(confirmed_lsn: int, now_ms: int) -> bytes:
 
 def relations_in(messages: Iterable[bytes]) -> set[int]:
     """The oids of the tables that the messages describe. A description precedes the first change."""
-    found = (one for one in messages if one[0] == _DATA and one[_BODY - 1] == _RELATION)
+    found = (one for one in messages if one[0] == _DATA and one[_KIND] == _RELATION)
     return {_number_at(one, _BODY)[0] for one in found}
 
 
@@ -73,7 +75,7 @@ class LogComparison:
             elif sent_lsn > self._expected[0]:
                 raise self._error("lacks the last transaction that was read")
             return self.is_done
-        kind = message[_BODY - 1]
+        kind = message[_KIND]
         if kind == _BEGINS:
             commit = _BEGIN.unpack_from(message, _BODY)
             if self._expected is None and commit[0] < self._end_lsn:
@@ -124,8 +126,8 @@ class Decoder:
             if message[0] != _DATA:
                 self._keep_alive(message)
                 continue
-            kind = message[_BODY - 1]
-            if kind in (_INSERT, _UPDATE, _DELETE):
+            kind = message[_KIND]
+            if kind in _ROW_KINDS:
                 if not message.startswith(oid, _BODY):
                     if (other := message[_BODY : _BODY + 4]) not in self._layouts:
                         continue
