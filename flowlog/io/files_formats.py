@@ -22,7 +22,7 @@ from .csv_inference import CsvKinds
 from .csv_rows import CsvConverter, declared_column, named_columns
 from .csv_table import CsvOptions, CsvTable, places_of
 from .file_rows import RowBlock, RowErrors, content_blocks, in_stored_form
-from .files_pattern import log
+from .files_problems import log
 from .json_rows import array_rows, holds_array, line_rows, members_of
 
 Format = Literal["csv", "jsonl", "json", "parquet"]

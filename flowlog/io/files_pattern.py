@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import glob
-import logging
 import os
 import stat
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from flowlog.base.text_files import user_path
 from flowlog.errors import ConfigError
+from flowlog.streams.connectors.protocols import Diagnosis
 
-log: Final = logging.getLogger("flowlog.io.files")
+from .files_problems import Problems, log, noting_problem
 
 _UNFINISHED: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
 
@@ -21,33 +20,63 @@ _UNFINISHED: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdow
 class FilePattern:
     """A file, a folder, or a glob pattern in which `**` is any number of folders."""
 
-    def __init__(self, pattern: str | os.PathLike[str]) -> None:
+    def __init__(self, pattern: str | os.PathLike[str], *, may_be_empty: bool = False) -> None:
         if "://" in os.fspath(pattern):
             raise ConfigError("the pattern is a URL", hint="give a path that the workers can open")
         self.text = str(user_path(pattern))
-        self._has_looked = False
+        self._warns_if_empty = not may_be_empty
 
-    def find(self) -> dict[str, os.stat_result]:
+    def as_glob(self) -> str:
+        """The glob pattern that matches the files."""
+        if os.path.isdir(self.text):
+            return os.path.join(glob.escape(self.text), "*")
+        return glob.escape(self.text) if os.path.isfile(self.text) else self.text
+
+    def folders(self) -> list[str]:
+        """The folders in which the pattern looks for files, by absolute path."""
+        parent, name = os.path.split(pattern := self.as_glob())
+        folders = os.path.join(pattern if name == "**" else parent or os.curdir, "")
+        return list(map(os.path.abspath, glob.iglob(folders, recursive=True)))
+
+    def find(self, problems: Problems) -> dict[str, os.stat_result]:
         """The regular files by absolute path, without those whose names say that they are unfinished."""
         if os.path.isfile(self.text):
             paths = [self.text]
         else:
-            is_folder = os.path.isdir(self.text)
-            pattern = os.path.join(glob.escape(self.text), "*") if is_folder else self.text
-            paths = [one for one in glob.iglob(pattern, recursive=True) if not _is_ignored(one)]
-        found = regular_files(sorted(map(os.path.abspath, paths)))
-        if not (found or self._has_looked):
+            matched = glob.iglob(self.as_glob(), recursive=True)
+            paths = [one for one in matched if not _is_ignored(one)]
+            # glob passes over a folder that it may not list.
+            for folder in self.folders() or [os.path.dirname(os.path.abspath(self.text))]:
+                with noting_problem(folder, problems):
+                    os.scandir(folder).close()
+        found = regular_files(sorted(map(os.path.abspath, paths)), problems, {})
+        if self._warns_if_empty and not found:
             log.warning("no file matches %s yet", os.path.abspath(self.text))
-        self._has_looked = True
+        self._warns_if_empty = False
         return found
 
+    def diagnoses(self, readable: int, problems: Problems) -> Iterator[Diagnosis]:
+        """What `flowlog doctor` says of the pattern, given how many of its files can be read."""
+        text = path_text(os.path.abspath(self.text))
+        for path, reason in sorted(problems.items()):
+            hint = "let the workers' user read it, repair it, or move it away"
+            yield Diagnosis("failed", f"{path_text(path)} cannot be read: {reason}", hint)
+        if readable:
+            files = "1 file" if readable == 1 else f"{readable:,} files"
+            yield Diagnosis("ok", f"{text} matches {files} that can be read")
+        elif not problems:
+            hint = "check the pattern, on a machine where a worker runs"
+            yield Diagnosis("warning", f"{text} matches no file that can be read yet", hint)
 
-def regular_files(paths: Iterable[str]) -> dict[str, os.stat_result]:
+
+def regular_files(
+    paths: Iterable[str], problems: Problems, known: Mapping[str, os.stat_result]
+) -> dict[str, os.stat_result]:
     """Those that exist. A file that has several of these names is listed once, under the first."""
     found, seen = {}, set()
     for path in paths:
-        with suppress(FileNotFoundError):
-            status = os.stat(path)
+        with noting_problem(path, problems):
+            status = known.get(path) or os.stat(path)
             identity = status.st_dev, status.st_ino or path  # Some file systems have no inodes.
             if stat.S_ISREG(status.st_mode) and identity not in seen:
                 found[path] = status

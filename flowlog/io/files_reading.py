@@ -12,7 +12,7 @@ import os
 import time
 import zlib
 from collections.abc import Callable, Generator, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, BinaryIO, Final, NamedTuple
@@ -22,11 +22,12 @@ from msgspec.structs import replace
 
 from flowlog.base.text_files import EncodingError
 from flowlog.errors import FlowlogError
-from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, SourceRun
+from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, Diagnosis, SourceRun
 
 from .file_rows import GZIP_MAGIC, RowBlock
 from .files_formats import Format, format_of
-from .files_pattern import FilePattern, log, path_text
+from .files_pattern import FilePattern, path_text
+from .files_problems import Problems, ProblemWarnings, log, noting_problem
 
 CHUNK_ROWS: Final = 2_000
 CHUNK_BYTES: Final = 2**20
@@ -35,6 +36,7 @@ MISFIT_ROWS: Final = 10
 OPEN_LINE_FACTOR: Final = 5
 """A text file whose last line has no end must settle so many times as long."""
 FORGET_MS: Final = 30 * 86_400_000
+DIAGNOSED_FILES: Final = 20
 _POLL_S: Final = 0.5
 
 Chunks = Generator[Chunk[Any, Any], None, None]
@@ -95,24 +97,60 @@ class FolderReader:
 
     def chunks(self) -> Chunks:
         """Read new and changed files in the order of their names, for ever."""
+        warnings = ProblemWarnings()
         while True:
-            found = {
-                path_text(path): (path, one) for path, one in self._reading.pattern.find().items()
-            }
+            problems: Problems = {}
+            listed = self._reading.pattern.find(problems)
+            found = {path_text(path): (path, one) for path, one in listed.items()}
             self._note_stamps({name: Stamp.of(status) for name, (_, status) in found.items()})
-            missing = [name for name in self._positions if name not in found]
+            hidden = tuple(path_text(path) + os.sep for path in problems)
+            absent = [name for name in self._positions if name not in found]
+            missing = [name for name in absent if not (name + os.sep).startswith(hidden)]
             changed = {name for name, (_, one) in found.items() if self._is_changed(name, one)}
             moved = [*missing, *changed]
             # Changed files come last: their old content may have moved to a new name.
             for name in sorted(found, key=changed.__contains__):
                 path, stamp = found[name][0], Stamp.of(found[name][1])
                 if self._is_due(name, stamp):
-                    with suppress(FileNotFoundError, _FileChangedError), open(path, "rb") as file:
+                    with (
+                        noting_problem(path, problems),
+                        suppress(_FileChangedError),
+                        open(path, "rb") as file,
+                    ):
                         yield from self._read_checked(file, name, stamp, moved)
-            has_all = not self._has_ended and self._has_read_all()
+            warnings.update(problems)
+            has_all = not (self._has_ended or problems) and self._has_read_all()
             self._has_ended |= has_all
             yield Chunk(positions=self._note_missing(missing), ends_history=has_all)
             self._wait(_POLL_S)
+
+    def diagnose(self) -> Iterator[Diagnosis]:
+        """Open each file, and try the first rows of the next files that are to be read."""
+        problems: Problems = {}
+        readable = tried = 0
+        for path, status in self._reading.pattern.find(problems).items():
+            name, stamp = path_text(path), Stamp.of(status)
+            known = self._positions.get(name)
+            is_read = known is not None and known.is_done and known.stamp == stamp
+            with noting_problem(path, problems), open(path, "rb") as file:
+                if stamp.size and not is_read and (tried := tried + 1) <= DIAGNOSED_FILES:
+                    yield from self._diagnose_rows(file, name, stamp)
+                readable += 1
+        yield from self._reading.pattern.diagnoses(readable, problems)
+
+    def _diagnose_rows(self, file: BinaryIO, name: str, stamp: Stamp) -> Iterator[Diagnosis]:
+        try:
+            with _explained_errors(file, name, stamp):
+                _, bad_rows, _ = _OpenFile(
+                    self._reading, file, name, self._format(name), stamp
+                ).take()
+        except (EOFError, _FileChangedError):
+            yield Diagnosis("warning", f"{name} lacks its end", "it is read when it is complete")
+        except ConnectorError as error:
+            yield Diagnosis("failed", str(error), error.hint)
+        else:
+            for bad in bad_rows[:1]:
+                yield Diagnosis("warning", f"{bad.place}: {bad.error}", "such rows follow on_error")
 
     def _has_read_all(self) -> bool:
         """Whether a file was read and none is left. It looks again: more may have come meanwhile."""
@@ -120,7 +158,7 @@ class FolderReader:
         return bool(done) and all(
             done.get(name := path_text(path)) == Stamp.of(status)
             or (not status.st_size and name in self._seen and self._has_settled(name))
-            for path, status in self._reading.pattern.find().items()
+            for path, status in self._reading.pattern.find({}).items()
         )
 
     def _note_stamps(self, stamps: dict[str, Stamp]) -> None:
@@ -165,31 +203,29 @@ class FolderReader:
                 self._positions[name] = position
         return {name: msgspec.to_builtins(position) for name, position in changes.items()}
 
-    def _read_checked(self, file: BinaryIO, name: str, stamp: Stamp, moved: list[str]) -> Chunks:
-        """Read a file, and give its errors their meaning."""
+    def _format(self, name: str) -> Format:
         form = self._reading.format or format_of(name)
         if form is None:
             raise ConnectorError(
                 f"the name of {name} does not give its format",
                 hint='give format="csv", "jsonl" or "parquet", or a narrower pattern',
             )
+        return form
+
+    def _read_checked(self, file: BinaryIO, name: str, stamp: Stamp, moved: list[str]) -> Chunks:
+        """Read a file, and give its errors their meaning."""
+        form = self._format(name)
         is_open = form != "parquet" and _ends_within_a_line(file, stamp)
         # A renamed file has settled before. If it waited, a new one could take its old position.
         is_renamed = any(self._positions[old].stamp[:2] == stamp[:2] for old in moved)
         if is_open and not (is_renamed or self._has_settled(name, OPEN_LINE_FACTOR)):
             return
         try:
-            yield from self._read(_OpenFile(self._reading, file, name, form, stamp), moved)
+            with _explained_errors(file, name, stamp):
+                yield from self._read(_OpenFile(self._reading, file, name, form, stamp), moved)
         except EOFError:
             self._cut_off[name] = stamp
             log.warning("%s lacks its end; the rest is read when the file is complete", name)
-        except (gzip.BadGzipFile, zlib.error, FlowlogError) as error:
-            _check_unchanged(file, stamp)
-            if not isinstance(error, FlowlogError):
-                raise ConnectorError(f"{name} is damaged: {error}", hint="replace it") from None
-            is_encoding = isinstance(error, EncodingError) and error.__cause__ is not None
-            hint = 'name the encoding, as in encoding="cp1252"' if is_encoding else error.hint
-            raise ConnectorError(str(error), hint=hint) from None
 
     def _read(self, file: _OpenFile, moved: list[str]) -> Chunks:
         """`moved`: the names whose files may have been renamed."""
@@ -305,6 +341,20 @@ class _OpenFile:
             except Exception as error:  # A class's own checks, and `key`, may raise anything.
                 place = f"{self.name}:{self._numbers[at]}"
                 bad_rows.append(BadRow(error.with_traceback(None), place, self._raws[at]))
+
+
+@contextmanager
+def _explained_errors(file: BinaryIO, name: str, stamp: Stamp) -> Iterator[None]:
+    """Raise ConnectorError for what is wrong with a file's content, unless it is being written."""
+    try:
+        yield
+    except (gzip.BadGzipFile, zlib.error, FlowlogError) as error:
+        _check_unchanged(file, stamp)
+        if not isinstance(error, FlowlogError):
+            raise ConnectorError(f"{name} is damaged: {error}", hint="replace it") from None
+        is_encoding = isinstance(error, EncodingError) and error.__cause__ is not None
+        hint = 'name the encoding, as in encoding="cp1252"' if is_encoding else error.hint
+        raise ConnectorError(str(error), hint=hint) from None
 
 
 def _check_unchanged(file: BinaryIO, stamp: Stamp) -> None:

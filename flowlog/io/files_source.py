@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import typing
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from operator import attrgetter
@@ -15,7 +15,7 @@ from flowlog.base.text_values import parse_duration
 from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.model import DataType
-from flowlog.streams.connectors.protocols import Chunk, Source, SourceInfo, SourceRun
+from flowlog.streams.connectors.protocols import Chunk, Diagnosis, Source, SourceInfo, SourceRun
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import is_dict, json_serde, type_name
@@ -152,13 +152,16 @@ class _FileSource:
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
         return FolderReader(self._reading, run).chunks()
 
+    def diagnose(self, run: SourceRun) -> Iterator[Diagnosis]:
+        return FolderReader(self._reading, run).diagnose()
+
     def data_type(self) -> DataType:
         """See `DescribedSource`. Only Parquet declares types, and only files that agree on them count."""
         found = set()
-        for path in self._reading.pattern.find():
+        for path in self._reading.pattern.find({}):
             if (self._reading.format or format_of(path)) != "parquet":
                 return describe(self._value_type)
-            with suppress(FileNotFoundError, EOFError), open(path, "rb") as file:
+            with suppress(OSError, EOFError), open(path, "rb") as file:
                 found.add(self._rows.parquet_type(file, path))
         return found.pop() if len(found) == 1 else describe(self._value_type)
 

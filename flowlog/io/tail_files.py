@@ -1,40 +1,56 @@
-"""Log files: their names after rotation, and how a position finds its file by content."""
+"""A log file's identity and content, and the position that is stored for it."""
 
 from __future__ import annotations
 
 import gzip
+import io
 import os
-import re
+import time
+import zipfile
 import zlib
-from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
-from typing import BinaryIO, Final
+from importlib import import_module
+from typing import Final, Literal, NamedTuple, cast
 
 import msgspec
 
-from .files_pattern import regular_files
+from .tail_birth import birth_ns
 
 SAMPLE_BYTES: Final = 1024
-GZIP_ERRORS: Final = (EOFError, gzip.BadGzipFile, zlib.error)
-UNREADABLE_SUFFIXES: Final = (".zst", ".xz", ".bz2", ".zip", ".lz4")
+BLOCK_BYTES: Final = 2**18
+QUIET_S: Final = 5.0
+"""After so long without a change, rotation is taken to have finished with a file."""
+MISSING_KEEP_S: Final = 7 * 86_400.0
+"""For so long, a position outlives a log that has vanished."""
+PACKED_SUFFIXES: Final = (".gz", ".bz2", ".xz", ".zip", ".zst", ".lz4")
 
-_ROTATED: Final = (
-    re.compile(r"(.+?)[._-](?:\d[\d._:T-]*|old)()(?:\.(?:gz|zst|xz|bz2|zip|lz4))?"),
-    re.compile(r"(.+?)(?:\.\d+|[._-]\d{4}-?\d\d-?\d\d[\d._:T-]*)(\.[A-Za-z]+)(?:\.gz)?"),
-    re.compile(r"(.+)()\.gz"),
-)
-"""app.log.1, app.log-20261201.gz; app.1.log, app-2026-12-01.log; app.log.gz. The groups are app.log."""
+Naming = Literal["same", "appended", "inserted", "declared"]
+"""How a name resembles app.log: app.log.gz, app.log.1, app.1.log, or because `rotated=` matches it."""
 
 
-class Position(msgspec.Struct, frozen=True):
-    """A stored format. Names and inodes are reused, so the content identifies the file.
+class Position(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A stored format. The release 02b56778 has the fields up to `is_rotated`, and ignores the others.
 
-    log: the path that is written to. offset: of the first byte that is not read, after decompression.
-    head: the first bytes before it. check: CRC-32 of the last ones.
-    is_rotated: another file has taken this one's place.
+    Attributes:
+        log: the path that is written to, which is the key of the records.
+        offset: of the first byte that is not read, after decompression.
+        head: the first bytes before the offset.
+        check: CRC-32 of the last bytes before the offset.
+        is_rotated: the file is no longer the one at `log`.
+        path: where the file was last seen.
+        target: where `log` led, if it is a link.
+        born_ns: when the inode was made; 0 if that is not known.
+        began_ns: when the first file with this content was made.
+        modified_ns: the file's time when it was found, or last read.
+        copied_ns: the time of the newest copy that was seen before the file was rotated.
+        rotated_ns: the time of the log's newest file when a rotation was last noticed.
+        is_assumed: only its name and age say that the file was rotated. It is a log if it grows.
+        is_skipped: the file is known, but is not to be read.
+        skip_bytes: what `start="latest"` leaves out, once the file can be opened.
+        search: the source's `rotated=` pattern.
     """
 
     log: str
@@ -43,150 +59,179 @@ class Position(msgspec.Struct, frozen=True):
     head: bytes = b""
     check: int = 0
     is_rotated: bool = False
+    path: str = ""
+    target: str = ""
+    born_ns: int = 0
+    began_ns: int = 0
+    modified_ns: int = 0
+    copied_ns: int = 0
+    rotated_ns: int = 0
+    is_assumed: bool = False
+    is_skipped: bool = False
+    skip_bytes: int = 0
+    search: str | None = None
 
 
-@dataclass
+class FileMovedError(Exception):
+    """A file was renamed, removed or truncated since the scan that found it."""
+
+
+class UnreadableLogError(Exception):
+    """A file cannot be read. Its `problem` says why."""
+
+
+class ContentEnd(NamedTuple):
+    """The length after decompression, the last bytes, and whether compression has not finished."""
+
+    length: int
+    sample: bytes
+    is_cut_off: bool
+
+
+@dataclass(eq=False)
 class LogFile:
-    """A file as one look at its folder found it. `descriptor`: an open one, if it has left the folder."""
+    """A file in one state. Scans share the object, and so its samples, until the file changes.
+
+    Attributes:
+        resembles: the logs whose rotated file it may be, going by its name alone.
+        was_in_pattern: the pattern matches its name without the suffix of its compression.
+        descriptor: an open one, if the file has left the folders that are searched.
+        is_damaged: its `problem` lasts until the file changes.
+    """
 
     path: str
-    log: str
     status: os.stat_result
-    is_rotated: bool
     is_in_pattern: bool = False
+    was_in_pattern: bool = False
+    resembles: dict[str, Naming] = field(default_factory=dict)
     descriptor: int | None = None
+    problem: str = ""
+    is_damaged: bool = False
+    _found_s: float = field(default_factory=time.monotonic)
+    _samples: dict[int, bytes] = field(default_factory=dict)
 
     @property
     def is_packed(self) -> bool:
-        return self.path.endswith(".gz")
+        return self.path.endswith(PACKED_SUFFIXES)
+
+    @property
+    def is_wanted(self) -> bool:
+        """False if the search found it only by its inode."""
+        return self.is_in_pattern or self.was_in_pattern or bool(self.resembles)
+
+    @property
+    def has_settled(self) -> bool:
+        return time.monotonic() - self._found_s >= QUIET_S
+
+    @property
+    def modified_ns(self) -> int:
+        return self.status.st_mtime_ns
 
     @property
     def stamp(self) -> tuple[int, int, int]:
         return self.status.st_ino, self.status.st_size, self.status.st_mtime_ns
 
     @contextmanager
-    def open(self) -> Iterator[BinaryIO | gzip.GzipFile]:
-        """Raises FileNotFoundError also if another file has taken its name."""
-        with open(
-            self.path if self.descriptor is None else os.dup(self.descriptor), "rb", 0
-        ) as file:
-            if os.fstat(file.fileno()).st_ino != self.status.st_ino:
-                raise FileNotFoundError(self.path)
-            yield gzip.GzipFile(fileobj=file, mode="rb") if self.is_packed else file
+    def open(self, *, unpacks: bool = True) -> Iterator[io.BufferedIOBase]:
+        """Raises FileMovedError or UnreadableLogError, also for what happens within the block."""
+        place = self.path if self.descriptor is None else self.descriptor
+        try:
+            with open(place, "rb", closefd=self.descriptor is None) as file:
+                if os.fstat(file.fileno()).st_ino != self.status.st_ino:
+                    raise FileMovedError
+                with _unpacked(file, self.path) if unpacks and self.is_packed else file as content:
+                    yield content
+        except FileNotFoundError:
+            raise FileMovedError from None
+        except (FileMovedError, UnreadableLogError):
+            raise
+        except Exception as error:  # Each decompressor has errors of its own.
+            reason = error.strerror if isinstance(error, OSError) else None
+            if not (reason or self.is_packed):
+                raise
+            self.problem, self.is_damaged = reason or str(error) or "it is damaged", not reason
+            raise UnreadableLogError from None
+
+    @cached_property
+    def born_ns(self) -> int:
+        with self.open(unpacks=False) as file:
+            return birth_ns(file.fileno())
 
     @cached_property
     def head(self) -> bytes:
-        return self.before(SAMPLE_BYTES)
+        return self.before(SAMPLE_BYTES if self.is_packed else min(self.end.length, SAMPLE_BYTES))
 
     @cached_property
-    def is_cut_off(self) -> bool:
-        """Whether it is compressed, and cannot be read to its end."""
-        try:
-            if self.is_packed:
-                self.before(2**62)
-        except GZIP_ERRORS:
-            return True
-        return False
+    def end(self) -> ContentEnd:
+        if not self.is_packed:
+            size = self.status.st_size
+            if len(sample := self.before(size)) < min(size, SAMPLE_BYTES):
+                raise FileMovedError
+            return ContentEnd(size, sample, False)
+        length, sample, is_cut_off = 0, b"", True
+        with self.open() as file, suppress(EOFError):
+            while block := file.read1(BLOCK_BYTES):
+                length += len(block)
+                sample = (sample + block[-SAMPLE_BYTES:])[-SAMPLE_BYTES:]
+            is_cut_off = False
+        self._samples[length] = sample
+        return ContentEnd(length, sample, is_cut_off)
 
     def before(self, offset: int) -> bytes:
         """The sample that ends at the offset. It is shorter if the file is."""
-        start = max(offset - SAMPLE_BYTES, 0)
-        with self.open() as file:
-            file.seek(start)
-            return file.read(offset - start)
+        if offset not in self._samples:
+            start, sample = max(offset - SAMPLE_BYTES, 0), b""
+            with self.open() as file, suppress(EOFError):
+                file.seek(start)
+                sample = read_block(file, offset - start)
+            self._samples[offset] = sample
+        return self._samples[offset]
+
+    def check_not_truncated(self, opened: io.BufferedIOBase) -> None:
+        """Raise FileMovedError unless the file still has the content that the scan saw."""
+        if not self.is_packed:
+            length, sample, _ = self.end
+            if os.pread(opened.fileno(), len(sample), length - len(sample)) != sample:
+                raise FileMovedError
 
     def has(self, position: Position) -> bool:
         """Whether it holds what was read before the position."""
-        return self.head.startswith(position.head) and is_at(position, self.before(position.offset))
-
-    def is_early_copy(self, position: Position) -> bool:
-        """Whether it is a copy that was made before the last lines that were read."""
-        if not (self.is_rotated and self.head and position.head.startswith(self.head)):
+        if not self.head.startswith(position.head) or self.end.length < position.offset:
             return False
-        return len(self.before(position.offset)) < min(position.offset, SAMPLE_BYTES)
+        return zlib.crc32(self.before(position.offset)) == position.check
 
-    def repeats(self, other: LogFile) -> bool:
-        """Whether rotation is making it from the other file, by copying or compressing."""
-        if self.is_packed or other.is_packed:
-            return self.path == f"{other.path}.gz"
-        size = self.status.st_size
-        is_start = not other.is_rotated and other.head.startswith(self.head)
-        return is_start and self.before(size) == other.before(size)
+    def is_start_of(self, other: LogFile) -> bool:
+        """Whether the other file begins with all of this file's content."""
+        if not other.head.startswith(self.head):
+            return False
+        return other.before(self.end.length) == self.end.sample
 
 
-def is_at(position: Position, sample: bytes) -> bool:
-    """Whether these are the bytes before the position."""
-    return (
-        len(sample) == min(position.offset, SAMPLE_BYTES) and zlib.crc32(sample) == position.check
-    )
+def read_block(file: io.BufferedIOBase, size: int) -> bytes:
+    """Read `size` bytes, or as many as there are, also of a half-written compressed file."""
+    parts = []
+    with suppress(EOFError):
+        while size and (part := file.read1(size)):
+            parts.append(part)
+            size -= len(part)
+    return b"".join(parts)
 
 
-def log_files(matched: Collection[str], known_logs: Collection[str]) -> list[LogFile]:
-    """The files of a pattern, and the rotated files beside them and beside the known logs."""
-    logs = {*matched, *known_logs}
-    names: dict[str, list[str]] = defaultdict(list)
-    for folder in set(map(os.path.dirname, logs)):
-        with suppress(FileNotFoundError):
-            names[folder] = os.listdir(folder)
-    log_of = {path: path for path in matched}
-    for folder, listed in names.items():
-        for name in listed:
-            for log in _possible_logs(folder, name):
-                if log in logs:
-                    log_of[os.path.join(folder, name)] = log
-    for path, log in log_of.items():  # app.log.1.gz may be taken for a rotation of app.log.1.
-        log_of[path] = log_of.get(log, log)
-    return [
-        LogFile(path, log_of[path], status, log_of[path] != path, path in matched)
-        for path, status in regular_files(sorted(log_of)).items()
-    ]
+def unpacked_name(path: str) -> str:
+    """The name without the suffix of its compression."""
+    return path.rpartition(".")[0] if path.endswith(PACKED_SUFFIXES) else path
 
 
-def _possible_logs(folder: str, name: str) -> Iterator[str]:
-    for pattern in _ROTATED:
-        if found := pattern.fullmatch(name):
-            yield os.path.join(folder, found[1] + found[2])
-
-
-def match_files(
-    positions: Mapping[str, Position],
-    last: Mapping[str, LogFile],
-    by_log: Mapping[str, list[LogFile]],
-    since_ns: int,
-) -> dict[str, LogFile]:
-    """The file of each position that has one. `last` is the last result; an unchanged file stays.
-
-    Each rule is weaker than the one before, and takes only what that has left.
-    """
-    free = {file.path: file for files in by_log.values() for file in files}
-    matches = {name: free.pop(one.path) for name, one in last.items() if free.get(one.path) is one}
-    by_inode = {file.status.st_ino: [file] for file in free.values()}
-
-    def same_inode(position: Position) -> list[LogFile]:
-        found = by_inode.get(position.inode, [])
-        if not position.offset:  # Any content fits it.
-            return [one for one in found if one.path == position.log and not position.is_rotated]
-        return [one for one in found if one.path != position.log or not position.is_rotated]
-
-    def copies(position: Position) -> list[LogFile]:
-        """One that is not rotated is the same log on another disk."""
-        kin = by_log.get(position.log, []) if position.offset else []
-        kin = [file for file in kin if file.is_rotated or not position.is_rotated]
-        return sorted(kin, key=lambda one: (not one.is_rotated, one.is_packed, -one.stamp[2]))
-
-    def recent_copies(position: Position) -> list[LogFile]:
-        return [file for file in copies(position) if file.status.st_mtime_ns > since_ns]
-
-    surest_first = sorted(positions.items(), key=lambda item: -item[1].offset)
-    for candidates, fits in (
-        (same_inode, LogFile.has),
-        (copies, LogFile.has),
-        (recent_copies, LogFile.is_early_copy),
-    ):
-        for name, position in surest_first:
-            for file in () if name in matches else candidates(position):
-                with suppress(*GZIP_ERRORS):  # It may be being compressed.
-                    if file.path in free and fits(file, position):
-                        matches[name] = free.pop(file.path)
-                        break
-    return matches
+def _unpacked(file: io.BufferedReader, path: str) -> io.BufferedIOBase:
+    match suffix := path.rpartition(".")[2]:
+        case "gz":
+            return gzip.GzipFile(fileobj=file, mode="rb")
+        case "bz2" | "xz":  # Python may have been built without these modules.
+            module = import_module("lzma" if suffix == "xz" else "bz2")
+            return cast(io.BufferedIOBase, module.open(file))
+        case "zip":
+            with zipfile.ZipFile(file) as archive:
+                if len(names := archive.namelist()) != 1:
+                    raise ValueError(f"the archive holds {len(names)} files, not one")
+                return cast(io.BufferedIOBase, archive.open(names[0]))
+    raise ValueError("it is not compressed with gzip, bzip2, xz or zip")

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import zlib
 from collections.abc import Iterator
-from typing import Final
 
 from msgspec.structs import replace
 
-from .tail_files import SAMPLE_BYTES, LogFile, Position, is_at
-
-BLOCK_BYTES: Final = 2**18
+from .tail_files import BLOCK_BYTES, SAMPLE_BYTES, LogFile, Position, read_block
 
 
 class Piece(bytes):
@@ -22,15 +18,20 @@ def blocks_after(
     file: LogFile, position: Position, max_bytes: int, is_complete: bool
 ) -> Iterator[tuple[int, bytes, Position]]:
     """Whole lines after the position, with their offset and the position after them."""
+    # A busy log must not hold up the others, so it is read as far as the scan saw it.
+    if (unread := file.end.length - position.offset) <= 0:
+        return
     sample, rest = file.before(position.offset), b""
+    if not file.is_packed:
+        position = replace(position, modified_ns=file.modified_ns)
     with file.open() as opened:
         opened.seek(position.offset)
-        # A busy log must not hold up the others, so it is read as far as the look saw it.
-        while file.is_packed or position.offset + len(rest) < file.status.st_size:
-            if not (block := opened.read(BLOCK_BYTES)):
-                break
-            if not is_at(position, sample if file.is_packed else file.before(position.offset)):
-                return  # It was truncated, so the block may be of its next content.
+        while unread:
+            block = read_block(opened, min(unread, BLOCK_BYTES))
+            file.check_not_truncated(opened)  # Otherwise the block may be of its next content.
+            if not block:
+                return
+            unread -= len(block)
             rest += block
             while data := _next_lines(rest, max_bytes):
                 start, rest = position.offset, rest[len(data) :]
@@ -59,13 +60,13 @@ def _after(position: Position, sample: bytes, data: bytes) -> tuple[Position, by
     return replace(position, offset=offset, head=head, check=zlib.crc32(sample)), sample
 
 
-def position_at_end(file: LogFile) -> Position:
-    """After the last whole line."""
-    with file.open() as opened:
-        size = opened.seek(0, os.SEEK_END)
-        start = opened.seek(max(size - BLOCK_BYTES, 0))
-        offset = start + (opened.read(size - start).rfind(b"\n") + 1)
+def position_at_end(file: LogFile, position: Position) -> Position:
+    """The position at the end of the file, or of `skip_bytes`. A log's unfinished line comes after it."""
+    offset = file.end.length
+    if not (file.is_packed or position.is_skipped):
+        size = min(position.skip_bytes or offset, offset)
+        with file.open() as opened:
+            start = opened.seek(max(size - BLOCK_BYTES, 0))
+            offset = start + (opened.read(size - start).rfind(b"\n") + 1)
     check = zlib.crc32(file.before(offset))
-    return Position(
-        file.log, file.status.st_ino, offset, file.head[:offset], check, file.is_rotated
-    )
+    return replace(position, offset=offset, head=file.head[:offset], check=check, skip_bytes=0)

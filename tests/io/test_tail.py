@@ -12,8 +12,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io import tail_reading
+from flowlog.io import tail_files, tail_reading
 from tests.io.driving import Driver
+from tests.io.rotating import PACKERS, append, tick
 
 
 class Log(Driver):
@@ -173,6 +174,109 @@ def test_a_log_that_is_away_for_a_while_is_not_read_again(log_in):
     (log.folder / "away").rename(log.path)
     log.write("b\n")
     assert log.poll() == ["a", "b"]
+
+
+@pytest.mark.parametrize("name", ["app.2.log", "app.log.2", "app-2026-12-01.log"])
+@pytest.mark.parametrize("comes_later", [False, True])
+def test_a_live_log_with_a_rotated_name_is_a_log(log_in, tmp_path, monkeypatch, name, comes_later):
+    monkeypatch.setattr(tail_reading, "QUIET_S", -1)
+    log, other = log_in("*"), tmp_path / name
+    if not comes_later:
+        log.write("total=1", other)
+    log.write("a\n")
+    log.poll()
+    log.write("total=12" if comes_later else "2", other)
+    log.poll()
+    log.write("34\n", other)
+    assert log.poll() == ["a", "total=1234"]
+    assert [one.key for one in log.records] == [str(log.path), str(other)]
+
+
+def test_a_new_log_outside_the_pattern_is_not_read_after_a_rotation_either(log_in, caplog):
+    log = log_in("app.log")
+    log.write("a\n")
+    log.poll()
+    for _ in range(2):
+        log.write("other\n", log.folder / "app.2.log")
+        assert log.poll() == ["a"]
+        log.rename()
+    assert caplog.text.count("app.2.log is not read") == 1
+
+
+def test_files_with_equal_content_are_each_read(log_in, tmp_path, monkeypatch):
+    monkeypatch.setattr(tail_files, "QUIET_S", 0)
+    log = log_in()
+    append(log.path, "done\n")
+    with log.path.open() as file:
+        if not tail_files.birth_ns(file.fileno()):
+            pytest.skip("this file system does not tell when a file was made")
+    log.poll()
+    log.stop()
+    for _ in range(3):
+        tick(tmp_path)
+        log.path.rename(log.shift())
+        append(log.path, "done\n")
+    assert log.poll() == ["done"] * 4
+
+
+def test_a_log_that_was_copied_twice_goes_on_in_the_longer_copy(log_in):
+    log = log_in()
+    log.write("a\n")
+    log.poll()
+    log.stop()
+    for line in "b\n", "c\n":
+        log.write(line)
+        log.copy()
+    log.truncate()
+    assert log.poll() == ["a", "b", "c"]
+
+
+def test_a_link_may_lead_to_a_new_file_each_day(log_in, tmp_path):
+    log = log_in("app.log")
+    for day in "123":
+        log.write(f"{day}\n", target := tmp_path / f"app-2026-12-0{day}.log")
+        log.path.unlink(missing_ok=True)
+        log.path.symlink_to(target)
+        if day == "1":
+            log.poll()
+            log.stop()
+        log.write("more\n")
+    assert log.poll() == ["1", "more", "2", "more", "3", "more"]
+
+
+@pytest.mark.parametrize("suffix", [".gz", ".xz"])
+def test_half_written_and_damaged_files_stop_only_themselves(log_in, monkeypatch, caplog, suffix):
+    monkeypatch.setattr(tail_files, "QUIET_S", 0)
+    log, lines = log_in("*"), [str(number**3) for number in range(3000)]
+    packed = PACKERS[suffix]("\n".join(lines).encode())
+    log.write("this is not compressed at all", log.folder / f"bad{suffix}")
+    log.write(packed[:-999], log.folder / f"half{suffix}")
+    assert 0 < len(log.poll()) < len(lines)
+    assert f"bad{suffix} cannot be read" in caplog.text
+    assert f"half{suffix} cannot be read: it lacks its end" in caplog.text
+    log.write(packed[-999:], log.folder / f"half{suffix}")
+    assert log.poll() == lines
+
+
+def test_the_hint_finds_files_elsewhere_and_repeats_none(log_in, tmp_path, caplog, monkeypatch):
+    (far := tmp_path / "far" / "away").mkdir(parents=True)
+    log = log_in()
+    for name, keep_s in ("Mon", 0), ("Tue", 60):
+        monkeypatch.setattr("flowlog.io.tail_tracking.REPLACED_KEEP_S", keep_s)
+        log.write(f"{name}\n")
+        log.poll()
+        log.stop()
+        log.path.rename(far / name)
+        log.write("")
+        log.poll()
+    assert "give rotated=" in caplog.text
+    log.stop()
+    log.write("late\n", far / "Tue")
+    log.write("Wed\n")
+    log.path.rename(far / "Wed")
+    log.source = fl.io.tail(tmp_path / "*.log", rotated=far)
+    assert log.poll() == ["Mon", "Tue", "late", "Wed"]
+    assert {one.key for one in log.records} == {str(log.path)}
 
 
 def test_invalid_bytes_are_escaped_and_a_long_line_comes_in_whole_characters(log_in):

@@ -1,0 +1,130 @@
+"""Two logs with similar names are written, rotated and compressed at random, while `tail` stops at random."""
+
+import os
+import random
+from collections import defaultdict
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+import flowlog as fl
+from flowlog.io import tail_files
+from tests.io.driving import Driver
+from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Logrotate, PythonHandler, tick
+
+EXAMPLES = int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
+PROGRAMS = {
+    "slow copytruncate": CopyTruncate,
+    "dated": Dated,
+    "kubelet": Kubelet,
+    "python by size": PythonHandler,
+    "python by time": partial(PythonHandler, is_timed=True),
+    "python with gzip": partial(PythonHandler, suffix=".gz"),
+    "log4j 1": partial(Log4j, names="{stem}.log.{i}"),
+    "log4j index": partial(Log4j, names="{stem}-{i}.log"),
+    "log4j zip": partial(Log4j, names="{stem}-{i}.log", suffix=".zip"),
+    "log4j bz2": partial(Log4j, names="{stem}.log.{day}", suffix=".bz2"),
+    "log4j months": partial(Log4j, names="{day:%Y-%m}/{stem}-{day:%m-%d-%Y}-1.log", suffix=".gz"),
+}
+DIRECTIVES = [
+    "create",
+    "nocreate, compress",
+    "create, compress, delaycompress",
+    "create, dateext, compress, olddir old",
+    "copytruncate",
+    "copytruncate, compress, delaycompress, olddir old",
+    "copytruncate, dateext, extension .log, compress",
+    "copy",
+    "copy, compress, dateext",
+    "renamecopy, create, olddir old",
+]
+
+
+def rotate(program):
+    program.rotate()
+    program.count += 1
+
+
+def remove_oldest(folder, programs):
+    """This frees an inode, which the next file is likely to get."""
+    files = {one for one in folder.glob("*/**/*") if one.is_file() and not one.is_symlink()}
+    if rotated := sorted(files - {program.path for program in programs}):
+        min(rotated, key=lambda one: one.stat().st_mtime_ns).unlink()
+
+
+def check_each_line_is_read_once(make_program, seed, folder, monkeypatch):
+    rng = random.Random(seed)
+    (logs := folder / "logs").mkdir(0o755)
+    pattern = rng.choice(
+        ["*.log", "*", "**/*", "web-*.log" if make_program is Dated else "web.log"]
+    )
+    banner = rng.choice([None, "#fields", "#" * 1500])
+    if rng.random() < 0.3:  # as on a file system that does not tell when a file was made
+        monkeypatch.setattr(tail_files, "birth_ns", lambda descriptor: 0)
+    reader, written, is_down = Driver(fl.io.tail(logs / pattern)), defaultdict(list), False
+
+    def pause():
+        if not is_down:
+            rng.choice([reader.poll, reader.step, reader.step, reader.stop, lambda: None])()
+
+    programs = [make_program(logs / name, pause) for name in ("web.log", "web.2.log")]
+    with ExitStack() as stack:
+        stack.callback(reader.stop)
+        if pattern == "web.log" and rng.random() < 0.5:  # Earlier rotated files are left out.
+            is_down = True
+            for number, program in enumerate(programs * 2):
+                for line in filter(None, [banner, f"old {number}"]):
+                    program.write(line)
+                rotate(program)
+                program.path.write_text("")
+                tick(folder)
+        reader.poll()
+        for number in range(30):
+            tick(folder)
+            program = rng.choice(programs)
+            if rng.random() < 0.15:
+                is_down = not is_down
+                reader.stop()
+            if rng.random() < 0.4:
+                rotate(program)
+            elif not is_down and rng.random() < 0.2:
+                reader.poll()
+                remove_oldest(folder, programs)
+            else:
+                is_empty = not (program.path.exists() and program.path.stat().st_size)
+                lines = [banner] if banner and is_empty else []
+                for line in [*lines, "x" * rng.choice([0, 10, 1500]) + f"line {number}"]:
+                    program.write(line)
+                    if program is programs[0] or not pattern.startswith("web"):
+                        written[str(program.key)].append(line)
+            pause()
+        reader.poll()
+
+    def short(lines):
+        return [line[-7:].lstrip("x") + f" ({len(line)})" for line in lines]
+
+    case = f"{pattern}, banner of {len(banner or '')}"
+    assert sorted(short(reader.values)) == sorted(
+        short(line for lines in written.values() for line in lines)
+    ), case
+    arrange = list if programs[0].keeps_order else sorted
+    for key, lines in written.items():
+        read = [one.value for one in reader.records if one.key == key and one.value != banner]
+        assert arrange(short(read)) == arrange(short(one for one in lines if one != banner)), case
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(one, marks=pytest.mark.thorough) for one in range(1, 4 * EXAMPLES))]
+)
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_each_line_is_read_once(name, seed, tmp_path, monkeypatch):
+    check_each_line_is_read_once(PROGRAMS[name], f"{name} {seed}", tmp_path, monkeypatch)
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize("seed", range(3 * EXAMPLES))
+@pytest.mark.parametrize("directives", DIRECTIVES)
+def test_each_line_is_read_once_under_logrotate(directives, seed, tmp_path, monkeypatch):
+    program = partial(Logrotate, directives=directives)
+    check_each_line_is_read_once(program, f"{directives} {seed}", tmp_path, monkeypatch)
