@@ -1,12 +1,14 @@
 """The Iceberg sink, with pyiceberg's SQL catalog."""
 
+import errno
 import random
 from contextlib import closing, suppress
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import msgspec
 import pytest
-from pyiceberg import types
+from pyiceberg import exceptions, types
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import NoSuchTableError
 from pyiceberg.schema import Schema
@@ -14,6 +16,7 @@ from pyiceberg.schema import Schema
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.io.iceberg_sink.catalog import Connection
+from flowlog.io.iceberg_sink.errors import hint_if_lasting
 from tests.io.lake import LATEST, NOTHING, Everything, batch_of, numbers, run_of
 from tests.servers.s3 import BUCKET, S3Server
 
@@ -206,21 +209,118 @@ def test_a_table_is_right_after_kills(lake):
     check_kills(lake, table=True, records=1000, kills=2)
 
 
-@pytest.mark.servers
-def test_a_warehouse_on_s3_is_upserted(tmp_path):
+@pytest.fixture(scope="module")
+def server():
     with S3Server() as server:
-        properties = {
-            "warehouse": f"s3://{BUCKET}/lake",
-            "s3.endpoint": server.settings["endpoint_url"],
-            "s3.region": server.settings["region_name"],
-            "s3.access-key-id": server.settings["aws_access_key_id"],
-            "s3.secret-access-key": server.settings["aws_secret_access_key"],
-        }
-        with closing(Lake(tmp_path, **properties)) as lake:
-            with lake.sink().open(run_of(is_table=True)) as writer:
-                writer.write(batch_of(None, [("a", 1), ("b", 2)]))
-                writer.write(batch_of(2, [("a", 3)]))
-            assert lake.values() == [2, 3]
+        yield server
+
+
+def lake_on_s3(server, folder, bucket=BUCKET, secret=None):
+    properties = {
+        "warehouse": f"s3://{bucket}/{folder.name}",
+        "s3.endpoint": server.settings["endpoint_url"],
+        "s3.region": server.settings["region_name"],
+        "s3.access-key-id": server.settings["aws_access_key_id"],
+        "s3.secret-access-key": secret or server.settings["aws_secret_access_key"],
+    }
+    return closing(Lake(folder, **properties))
+
+
+@pytest.mark.servers
+def test_a_partitioned_table_on_s3_is_upserted(server, tmp_path):
+    with lake_on_s3(server, tmp_path) as lake:
+        sink, run = lake.sink(timestamp="at"), run_of(is_table=True)
+        assert {one.status for one in sink.diagnose(run)} == {"ok"}
+        assert server.keys(tmp_path.name) == []
+        with sink.open(run) as writer:
+            lake.table().update_spec().add_field("at", "day").add_field("key", "bucket[4]").commit()
+            writer.write(batch_of(None, [("a", 1), ("b", 2)]))
+            writer.write(batch_of(2, [("a", 3)]))
+        assert lake.values() == [2, 3]
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize(
+    ("bucket", "secret", "reason"),
+    [("Not_Valid", None, "NO_SUCH_BUCKET"), (BUCKET, "hunter2", "SIGNATURE_DOES")],
+)
+def test_a_wrong_bucket_or_secret_stops_the_worker(server, tmp_path, bucket, secret, reason):
+    with lake_on_s3(server, tmp_path, bucket, secret) as lake:
+        with pytest.raises(fl.io.ConnectorError, match=reason):
+            list(lake.sink().diagnose(run_of()))
+        with pytest.raises(fl.io.ConnectorError, match=reason), lake.sink().open(run_of()):
+            pass
+
+
+class Visit(msgspec.Struct):
+    at: datetime
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("column", "transform"),
+    [("at", "day"), ("at", "hour"), ("key", "bucket[4]"), ("key", "truncate[1]")],
+)
+def test_rows_are_replaced_in_a_table_with_computed_partitions(lake, column, transform):
+    first, second = (Visit(datetime(2026, 1, day, tzinfo=UTC)) for day in (1, 2))
+    with lake.sink().open(run_of(Visit, is_table=True)) as writer:
+        lake.table().update_spec().add_field(column, transform).commit()
+        writer.write(batch_of(None, [(key, first) for key in ("ax", "bx", "cx", "dx")]))
+        writer.write(batch_of(4, [("ax", second), ("bx", None)]))
+    days = sorted((row["key"], row["at"].day) for row in lake.rows())
+    assert days == [("ax", 2), ("cx", 1), ("dx", 1)]
+    assert lake.table().inspect.partitions().num_rows > 1
+
+
+@pytest.mark.parametrize(
+    ("error", "stops"),
+    [
+        (exceptions.BadRequestError(), True),
+        (exceptions.UnauthorizedError(), True),
+        (exceptions.OAuthError("invalid_client: unknown"), True),
+        (OSError(errno.EROFS, "read-only"), True),
+        (exceptions.AuthorizationExpiredError(), False),
+        (exceptions.CommitStateUnknownException(), False),
+        (exceptions.TooManyRequestsError(), False),
+        (OSError(errno.ENOSPC, "full"), False),
+        (OSError("AWS Error SLOW_DOWN during PutObject operation"), False),
+    ],
+)
+def test_only_errors_that_last_stop_the_worker(error, stops):
+    assert (hint_if_lasting(error) is not None) == stops
+
+
+@pytest.mark.parametrize("name", ["uri", "warehouse"])
+def test_a_catalog_or_warehouse_below_a_file_stops_the_worker(lake, tmp_path, name):
+    lake.properties[name] = lake.properties[name].removesuffix("/catalog.db") + "/catalog.db/a/b"
+    with pytest.raises(fl.io.ConnectorError), lake.sink().open(run_of()):
+        pass
+
+
+def test_a_diagnosis_checks_the_columns_and_creates_nothing(tmp_path):
+    properties = {"uri": f"sqlite:///{tmp_path}/catalog", "warehouse": tmp_path.as_uri()}
+    sink = fl.io.iceberg("lake", "shop.rows", properties=properties)
+    assert [one.status for one in sink.diagnose(run_of())] == ["ok", "ok"]
+    assert list(tmp_path.iterdir()) == []
+    (tmp_path / "catalog").touch()
+    assert [one.status for one in sink.diagnose(run_of())] == ["ok", "ok"]
+    assert (tmp_path / "catalog").read_bytes() == b""
+    with fl.io.iceberg("lake", "shop.rows", properties=properties, timestamp="at").open(run_of()):
+        assert [one.status for one in sink.diagnose(run_of())] == ["ok", "ok"]
+    assert "sets 'at' to null" in list(sink.diagnose(run_of(is_table=True)))[-1].message
+    with pytest.raises(fl.io.ConnectorError, match="'value' is long there"):
+        list(sink.diagnose(run_of(str)))
+
+
+@pytest.mark.thorough
+def test_a_rollback_is_warned_of_once(lake, caplog):
+    with lake.sink().open(run_of()) as writer:
+        for offset in range(4):
+            if offset == 2:
+                first = lake.table().snapshots()[0].snapshot_id
+                lake.table().manage_snapshots().rollback_to_snapshot(first).commit()
+            writer.write(numbers(offset or None, offset + 1))
+            assert caplog.text.count("was rolled back") == (offset >= 2)
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from flowlog.base.object_store.bucket import BucketStore
 from flowlog.base.object_store.folder import FolderStore
 from flowlog.errors import ConfigError
 from tests.io.lake import LATEST, NOTHING, Everything, batch_of, numbers, run_of
+from tests.io.permissions import without_privileges
 from tests.servers.s3 import BUCKET, S3Server
 
 STEPS = "create", "sizes", "move", "delete"
@@ -242,7 +243,12 @@ def test_a_file_is_no_folder(tmp_path):
 @pytest.mark.servers
 @pytest.mark.parametrize(
     ("bucket", "secret", "code"),
-    [("missing", None, "NoSuchBucket"), (BUCKET, "hunter2", "SignatureDoesNotMatch")],
+    [
+        ("missing", None, "NoSuchBucket"),
+        ("Not_Valid", None, "NoSuchBucket"),
+        ("b" * 300, None, "Invalid bucket name"),
+        (BUCKET, "hunter2", "SignatureDoesNotMatch"),
+    ],
 )
 def test_a_wrong_bucket_or_secret_stops_the_worker(server, bucket, secret, code):
     secret = secret or server.settings["aws_secret_access_key"]
@@ -250,6 +256,32 @@ def test_a_wrong_bucket_or_secret_stops_the_worker(server, bucket, secret, code)
     with pytest.raises(fl.io.ConnectorError, match=code) as caught, sink.open(run_of()):
         pass
     assert secret not in f"{caught.value} {sink!r}"
+    with pytest.raises(fl.io.ConnectorError, match=code):
+        list(sink.diagnose(run_of()))
+
+
+def test_a_diagnosis_checks_the_columns_and_writes_nothing(place):
+    sink, run = place.sink(), run_of(is_table=True)
+    assert [one.status for one in sink.diagnose(run)] == ["ok"]
+    assert place.files("") == []
+    with sink.open(run) as writer:
+        writer.write(numbers(None, 1))
+    files = place.files("")
+    assert [one.status for one in sink.diagnose(run)] == ["ok", "ok"]
+    assert list(sink.diagnose(run_of(is_table=True, sink_id="other")))[-1].status == "warning"
+    with pytest.raises(fl.io.ConnectorError, match="other columns"):
+        list(sink.diagnose(run_of(str, is_table=True)))
+    assert place.files("") == files
+
+
+def test_a_folder_without_the_right_to_write_stops_the_worker(tmp_path):
+    (tmp_path / "closed").mkdir(0o555)
+    sink = fl.io.parquet(tmp_path / "closed" / "sales")
+    with without_privileges():
+        with pytest.raises(fl.io.ConnectorError, match="not writable"):
+            list(sink.diagnose(run_of()))
+        with pytest.raises(fl.io.ConnectorError, match="denied"), sink.open(run_of()):
+            pass
 
 
 def check_kills(place, **options):

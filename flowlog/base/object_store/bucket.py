@@ -12,10 +12,12 @@ from typing import Any, Final
 from uuid import uuid4
 
 import boto3
+from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from . import CHUNK_BYTES, LOCK, ObjectStoreError, StoreBusyError
+from .errors import S3_HINTS
 
 RENEW_S: Final = 15.0
 STALE_S: Final = 120.0
@@ -23,14 +25,14 @@ STALE_S: Final = 120.0
 READ_ATTEMPTS: Final = 3
 
 _LOST_RACE: Final = ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey")
-_HINTS: Final = {
-    "NoSuchBucket": "create the bucket",
-    "InvalidAccessKeyId": "check the credentials",
-    "SignatureDoesNotMatch": "check the credentials",
-    "AccessDenied": "allow s3:ListBucket, s3:GetObject, s3:PutObject and s3:DeleteObject",
-    "NotImplemented": "the server must support If-None-Match and If-Match",
-}
-"""For the errors that no retry mends."""
+_WRONG_SETTINGS: Final = (
+    exceptions.ConfigParseError,
+    exceptions.InvalidRegionError,
+    exceptions.ParamValidationError,
+    exceptions.PartialCredentialsError,
+    exceptions.ProfileNotFound,
+)
+"""boto3 raises these before it sends anything. Missing credentials may come later, from a role."""
 
 
 class BucketStore:
@@ -49,6 +51,8 @@ class BucketStore:
         with self._request():  # The default session is not safe for threads.
             try:
                 self._client = boto3.Session().client("s3", config=config, **settings)
+            except BotoCoreError:
+                raise
             except ValueError:  # Its text repeats the URL, which may hold a password.
                 raise ObjectStoreError(
                     "the S3 endpoint is not a valid URL", is_lasting=True
@@ -192,10 +196,11 @@ class BucketStore:
             if code not in unless:
                 problem = f"{self.name} answers {error.operation_name} with {code}"
                 raise ObjectStoreError(
-                    problem, hint=_HINTS.get(code, ""), is_lasting=code in _HINTS
+                    problem, hint=S3_HINTS.get(code, ""), is_lasting=code in S3_HINTS
                 ) from None
         except BotoCoreError as error:
-            raise ObjectStoreError(f"{self.name}: {error}") from None
+            is_lasting = isinstance(error, _WRONG_SETTINGS)
+            raise ObjectStoreError(f"{self.name}: {error}", is_lasting=is_lasting) from None
 
 
 class _ObjectUpload:

@@ -13,6 +13,7 @@ from typing import BinaryIO, Final
 from uuid import uuid4
 
 from . import CHUNK_BYTES, LOCK, TEMPORARY, ObjectStoreError, StoreBusyError
+from .errors import FILE_HINTS
 
 _ABANDONED_S: Final = 3600.0
 """The age at which a scratch file is deleted. If its writer lives, it fails and tries again."""
@@ -166,6 +167,17 @@ class _FileUpload:
             self.path.unlink()
 
 
+def check_writable(folder: str) -> None:
+    """Raise ObjectStoreError unless this user can write to the folder, or create it. Writes nothing."""
+    path = Path(folder).absolute()
+    with _named(path):
+        nearest = next(one for one in (path, *path.parents) if one.exists())
+        if not nearest.is_dir():
+            raise NotADirectoryError
+        if not os.access(nearest, os.W_OK | os.X_OK, effective_ids=True):
+            raise OSError(errno.EACCES, f"{nearest} is not writable")
+
+
 def open_private(path: Path) -> BinaryIO:
     """Create or empty a file that only its owner can read."""
     return open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600))
@@ -197,4 +209,5 @@ def _named(path: Path, passes: type[OSError] | tuple[()] = ()) -> Iterator[None]
     except (FileExistsError, NotADirectoryError) as error:
         raise ObjectStoreError(f"a part of {path} is not a folder", is_lasting=True) from error
     except OSError as error:
-        raise ObjectStoreError(f"{path}: {error.strerror or error}") from error
+        problem, hint = f"{path}: {error.strerror or error}", FILE_HINTS.get(error.errno, "")
+        raise ObjectStoreError(problem, hint=hint, is_lasting=bool(hint)) from error

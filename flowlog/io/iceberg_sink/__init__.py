@@ -10,7 +10,7 @@ from flowlog.base.extras import require
 from flowlog.errors import ConfigError
 from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
 from flowlog.io.columns import KeyNames
-from flowlog.streams.connectors.protocols import Sink, SinkInfo, SinkRun, SinkWriter
+from flowlog.streams.connectors.protocols import Diagnosis, Sink, SinkInfo, SinkRun, SinkWriter
 from flowlog.streams.durations import Duration
 
 
@@ -72,3 +72,8 @@ class _IcebergSink:
 
         with closing(Connection(self.catalog, self.properties)) as connection:
             yield IcebergWriter(connection, self.table, run, self.columns)
+
+    def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
+        from .diagnosis import diagnose_table
+
+        return diagnose_table(self.catalog, self.properties, self.table, run, self.columns)

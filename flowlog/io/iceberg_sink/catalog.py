@@ -8,11 +8,16 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from urllib.parse import unquote
 
+from pyarrow.fs import FileSelector
 from pyiceberg import exceptions
 from pyiceberg.catalog import load_catalog
+from pyiceberg.io import load_file_io
+from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.utils.config import Config
 
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError
+
+from .errors import hint_if_lasting
 
 _NEW_TABLE: Final = {
     "commit.manifest-merge.enabled": "true",
@@ -21,16 +26,6 @@ _NEW_TABLE: Final = {
 """Without these, each commit makes the next ones slower and leaves a metadata file behind."""
 _SECRET_NAME: Final = re.compile(r"secret|passw|token|credential|key$|authorization", re.IGNORECASE)
 _PASSWORD_IN_URL: Final = re.compile(r"://[^:/@]*:(.+)@|password=([^&]+)")
-_LASTING: Final = (
-    ValueError,
-    TypeError,
-    ImportError,
-    NotImplementedError,
-    exceptions.NotInstalledError,
-    exceptions.NoSuchPropertyException,
-    exceptions.ForbiddenError,
-)
-"""No retry mends these."""
 
 
 class ConflictError(Exception):
@@ -56,11 +51,31 @@ class Connection:
         table.catalog = _WithoutRetries(self._catalog)
         return table
 
+    @property
+    def is_sql(self) -> bool:
+        return hasattr(self._catalog, "engine")
+
+    def find(self, name: str) -> Any:
+        """The table, or None if it is missing, or if a SQL catalog lacks its own tables yet."""
+        if self.is_sql:
+            from sqlalchemy import inspect
+
+            if not inspect(self._catalog.engine).has_table("iceberg_tables"):
+                return None
+        with suppress(exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
+            return self.load(name)
+        return None
+
     def load_or_create(self, name: str, schema: Any) -> Any:
         with suppress(exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
             return self.load(name)
         self._catalog.create_namespace_if_not_exists(name.rpartition(".")[0])
-        self._catalog.create_table_if_not_exists(name, schema, properties=dict(_NEW_TABLE))
+        try:
+            self._catalog.create_table_if_not_exists(name, schema, properties=dict(_NEW_TABLE))
+        except OSError as error:
+            if "HeadObject" in str(error):  # The answer to a HEAD request has no reason.
+                check_warehouse(self._catalog.properties)
+            raise
         return self.load(name)
 
     @contextmanager
@@ -74,9 +89,20 @@ class Connection:
             text = f"catalog {self._name}: {type(error).__name__}: {error}"
             for secret in self._secrets:
                 text = text.replace(secret, "***")
-            if isinstance(error, _LASTING) and not isinstance(error, OSError):
-                raise ConnectorError(text) from None
+            if (hint := hint_if_lasting(error)) is not None:
+                raise ConnectorError(text, hint=hint) from None
             raise ConnectionError(text) from None
+
+
+def check_warehouse(properties: dict[str, Any]) -> None:
+    """List a warehouse on S3, which raises the server's reason if the bucket cannot be used."""
+    place = str(properties.get("warehouse", ""))
+    if place.startswith("s3") and isinstance(io := load_file_io(properties, place), PyArrowFileIO):
+        scheme, bucket, path = io.parse_location(place)
+        try:
+            io.fs_by_scheme(scheme, bucket).get_file_info(FileSelector(path))
+        except FileNotFoundError:  # The bucket has nothing under that prefix yet.
+            return
 
 
 class _WithoutRetries:

@@ -6,6 +6,7 @@ it does require the snapshot that it was made from. So every offset moves with a
 
 from __future__ import annotations
 
+import logging
 import random
 import time
 from collections.abc import Mapping
@@ -25,10 +26,43 @@ from .catalog import ConflictError, Connection
 from .files import FileChanges, write_files
 from .schemas import arrow_schema, new_schema
 
+log: Final = logging.getLogger("flowlog.io.iceberg")
+
 _FORMAT: Final = "flowlog.format"
 """A table that has offsets without this property was written by the release 02b56778."""
 _ATTEMPTS: Final = 8
 _BACKOFF_S: Final = Backoff(0.02, 2.56)
+
+
+class TableColumns:
+    """The columns that a sink writes, and whether a table takes them."""
+
+    def __init__(self, name: str, run: SinkRun, options: ColumnOptions) -> None:
+        """Raises ConnectorError if no table can take the rows."""
+        self._name = name
+        self.layout = layout_of(run, key=options.key, timestamp=options.timestamp)
+        self.key_count = self.layout.key_count if run.is_table else 0
+        columns = self.layout.columns
+        for column in columns[: self.key_count]:
+            if column.legacy().kind == "float":
+                raise ConnectorError(f"the key {column.name!r} is a float, which Iceberg forbids")
+        # A key such as `int | float` is JSON text.
+        columns = tuple(
+            one.legacy() if one.is_key and one.kind == "float" else one for one in columns
+        )
+        self.new_schema = new_schema(columns, options.decimals, self.key_count)
+
+    def arrow_schema(self, table: Any) -> Any:
+        """Raises ConnectorError if this table cannot take the rows."""
+        return arrow_schema(self._name, table.schema(), self.layout.columns, self.key_count)
+
+    def warning(self, table: Any) -> str:
+        """Says which of the table's columns an upsert empties; "" if there are none."""
+        written = {one.name for one in self.layout.columns}
+        others = [repr(one.name) for one in table.schema().fields if one.name not in written]
+        if not (others and self.key_count):
+            return ""
+        return f"each upsert into the table {self._name} sets {', '.join(others)} to null"
 
 
 class IcebergWriter:
@@ -41,23 +75,17 @@ class IcebergWriter:
         self._connection = connection
         self._name = name
         self._run = run
-        self._layout = layout_of(run, key=options.key, timestamp=options.timestamp)
-        self._key_count = self._layout.key_count if run.is_table else 0
+        self._columns = TableColumns(name, run, options)
+        self._layout, self._key_count = self._columns.layout, self._columns.key_count
         checks_keys = run.is_table and self._layout.may_have_equal_keys
         self._key_owners = (
             RememberedOwners(f"the Iceberg table {self._name}") if checks_keys else None
         )
-        columns = self._layout.columns
-        for column in columns[: self._key_count]:
-            if column.legacy().kind == "float":
-                raise ConnectorError(f"the key {column.name!r} is a float, which Iceberg forbids")
-        # A key such as `int | float` is JSON text.
-        columns = tuple(
-            one.legacy() if one.is_key and one.kind == "float" else one for one in columns
-        )
-        schema = new_schema(columns, options.decimals, self._key_count)
         with connection.mapped_errors():
-            self._arrow_schema(connection.load_or_create(name, schema))
+            table = connection.load_or_create(name, self._columns.new_schema)
+            self._columns.arrow_schema(table)
+        if warning := self._columns.warning(table):
+            log.warning("%s", warning)
 
     def stored_offsets(self) -> Mapping[int, int]:
         with self._connection.mapped_errors():
@@ -69,6 +97,7 @@ class IcebergWriter:
         rows, keys = self._tuples_of(batch)
         with self._connection.mapped_errors():
             table = self._load_for(batch)
+            self._warn_of_rollback(table, batch.partition)
             for attempt in range(_ATTEMPTS):
                 changes = self._write_files(table, rows, keys)
                 try:
@@ -102,20 +131,21 @@ class IcebergWriter:
     def _write_files(
         self, table: Any, rows: list[tuple[Any, ...]], keys: list[tuple[Any, ...]]
     ) -> FileChanges:
-        columns, schema, count = self._layout.columns, self._arrow_schema(table), self._key_count
+        columns, count = self._layout.columns, self._key_count
+        schema = self._columns.arrow_schema(table)
         convert = partial(table_of, is_legacy=_is_legacy(table))
         removed = convert(columns[:count], pa.schema(list(schema)[:count]), keys) if keys else None
         return write_files(table, convert(columns, schema, rows), removed)
 
     def _commit(self, table: Any, batch: SinkBatch, changes: FileChanges) -> None:
+        offset = {self._property(batch.partition): str(batch.next_offset)}
         with table.transaction() as transaction:
-            update = transaction.update_snapshot()
+            update = transaction.update_snapshot(snapshot_properties=offset)
             with update.overwrite() if changes.removed else update.merge_append() as snapshot:
                 for file in changes.removed:
                     snapshot.delete_data_file(file)
                 for file in changes.added:
                     snapshot.append_data_file(file)
-            offset = {self._property(batch.partition): str(batch.next_offset)}
             transaction.set_properties(offset if _is_legacy(table) else offset | {_FORMAT: "2"})
 
     def _load_for(self, batch: SinkBatch) -> Any:
@@ -124,8 +154,25 @@ class IcebergWriter:
             raise ConflictError(f"another worker has written partition {batch.partition}")
         return table
 
-    def _arrow_schema(self, table: Any) -> Any:
-        return arrow_schema(self._name, table.schema(), self._layout.columns, self._key_count)
+    def _warn_of_rollback(self, table: Any, partition: int) -> None:
+        """A rollback leaves the offset, but not the snapshot that has it in its summary."""
+        name = self._property(partition)
+        snapshots = {one.snapshot_id: one for one in table.snapshots()}
+        stored = table.properties.get(name)
+        last = [
+            one
+            for one in snapshots.values()
+            if stored and one.summary and one.summary[name] == stored
+        ]
+        ancestor = table.current_snapshot() if last else None
+        while ancestor is not None and ancestor.snapshot_id != last[-1].snapshot_id:
+            if ancestor.sequence_number < last[-1].sequence_number:
+                log.warning(
+                    "the table %s was rolled back; the rows of partition %d that it lost are not written again",
+                    *(self._name, partition),
+                )
+                return
+            ancestor = snapshots.get(ancestor.parent_snapshot_id)
 
     def _offset_in(self, table: Any, partition: int) -> int | None:
         text = table.properties.get(self._property(partition))

@@ -1,4 +1,4 @@
-"""`fl.io.parquet`: its arguments. The other modules are imported when the sink is opened."""
+"""`fl.io.parquet`: its arguments. The writer, and so pyarrow, is imported when the sink is opened."""
 
 from __future__ import annotations
 
@@ -10,13 +10,23 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.base.extras import require
-from flowlog.base.object_store import ObjectStoreError
+from flowlog.base.object_store import ObjectStore, ObjectStoreError
+from flowlog.base.object_store.folder import check_writable
 from flowlog.base.object_store.places import bucket_and_prefix, open_store
 from flowlog.errors import ConfigError
 from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
 from flowlog.io.columns import KeyNames
-from flowlog.streams.connectors.protocols import ConnectorError, Sink, SinkInfo, SinkRun, SinkWriter
+from flowlog.streams.connectors.protocols import (
+    ConnectorError,
+    Diagnosis,
+    Sink,
+    SinkInfo,
+    SinkRun,
+    SinkWriter,
+)
 from flowlog.streams.durations import Duration
+
+from .commits import STATE_FOLDER
 
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
@@ -93,16 +103,33 @@ class _ParquetSink:
 
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SinkWriter]:
-        from .commits import STATE_FOLDER
         from .writer import ParquetWriter
 
+        with self._store() as store:
+            yield ParquetWriter(store, run, self.columns)
+
+    def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
+        from .writer import diagnose_folder
+
+        with self._store() as store:
+            store.sizes(STATE_FOLDER)
+            if bucket_and_prefix(self.place):
+                yield Diagnosis("ok", f"{self.place} can be listed; writing to S3 is not tried")
+            else:
+                check_writable(self.place)
+                check_writable(os.path.join(self.place, STATE_FOLDER))
+                yield Diagnosis("ok", f"{self.place} can be written")
+            yield from diagnose_folder(store, run, self.columns)
+
+    @contextmanager
+    def _store(self) -> Iterator[ObjectStore]:
         scratch = f"{STATE_FOLDER}/temporary"
         try:
             store = open_store(
                 self.place, self.s3, is_private=False, scratch=scratch, fails_fast=True
             )
             with closing(store):
-                yield ParquetWriter(store, run, self.columns)
+                yield store
         except ObjectStoreError as error:
             if error.is_lasting:
                 raise ConnectorError(str(error), hint=error.hint) from None

@@ -27,7 +27,7 @@ class PartitionCommits:
     """The commits of one partition of one sink."""
 
     def __init__(self, store: ObjectStore, sink_id: str, partition: int) -> None:
-        sink = hashlib.sha256(sink_id.encode()).hexdigest()[:16]
+        sink = _short_id(sink_id)
         self._store = store
         self._partition = partition
         self._folder = f"{STATE_FOLDER}/{sink}/{partition}"
@@ -75,6 +75,16 @@ class PartitionCommits:
 
     def _overtaken(self) -> RuntimeError:
         return RuntimeError(f"another worker has written partition {self._partition}")
+
+
+def has_other_sinks(store: ObjectStore, sink_id: str) -> bool:
+    """Whether another sink, or this one for an earlier topic, has committed to the folder."""
+    own = _short_id(sink_id)
+    return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
+
+
+def _short_id(sink_id: str) -> str:
+    return hashlib.sha256(sink_id.encode()).hexdigest()[:16]
 
 
 def _commits_in(names: Iterable[str]) -> list[str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+import logging
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 import pyarrow as pa
@@ -14,10 +15,19 @@ from flowlog.io.arrow import schema_of, table_of
 from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import Column, layout_of
 from flowlog.schema.model import DataType
-from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
+from flowlog.streams.connectors.protocols import (
+    ConnectorError,
+    Diagnosis,
+    SinkBatch,
+    SinkRow,
+    SinkRun,
+)
 
-from .commits import STATE_FOLDER, PartitionCommits
+from .commits import STATE_FOLDER, PartitionCommits, has_other_sinks
 
+log: Final = logging.getLogger("flowlog.io.parquet")
+
+_SHARED: Final = "was also written by another sink or topic, whose _offset is not comparable"
 _COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
 _FORMAT_FILE: Final = f"{STATE_FOLDER}/format"
 """A folder without this file was made by the release 02b56778."""
@@ -32,21 +42,23 @@ class ParquetWriter:
 
     def __init__(self, store: ObjectStore, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if the folder has other columns."""
-        layout = layout_of(run, key=options.key, timestamp=options.timestamp)
-        added = _CHANGE_COLUMNS if run.is_table else ()
-        if taken := {one.name for one in added} & {one.name.casefold() for one in layout.columns}:
-            raise ConnectorError(f"the sink adds a column {min(taken)!r}", hint="rename the field")
         self._run = run
-        self._tuple_of = layout.tuple_of
-        self._columns = (*layout.columns, *added)
+        self._tuple_of, self._columns = _columns_of(run, options)
         schema = schema_of(self._columns, options.decimals)
         self._commits = {one: PartitionCommits(store, run.id, one) for one in run.partitions}
-        if store.read_durable(_COLUMNS_FILE) is None:
+        if (content := store.read_durable(_COLUMNS_FILE)) is None:
             store.create(_FORMAT_FILE, b"2")
+            store.create(_COLUMNS_FILE, json.dumps(_type_names(schema), indent=1).encode())
+            content = store.read_durable(_COLUMNS_FILE) or b"{}"
         self._is_legacy = store.read_durable(_FORMAT_FILE) is None
-        legacy = schema_of([one.legacy() for one in self._columns], {})
-        others = [one for one in legacy if one.name not in options.decimals]
-        self._schema = _folder_schema(store, schema, others)
+        self._schema = _folder_schema(content, self._columns, options)
+        if store.create(_COLUMNS_FILE, content):
+            raise ConnectorError(
+                "the server ignores If-None-Match, so records could be written twice",
+                hint="use a version that supports conditional writes",
+            )
+        if run.is_table and has_other_sinks(store, run.id):
+            log.warning("%s %s", store.name, _SHARED)
 
     def stored_offsets(self) -> Mapping[int, int]:
         found = {partition: one.recover() for partition, one in self._commits.items()}
@@ -68,17 +80,39 @@ class ParquetWriter:
         return bytes(file.getvalue())
 
 
-def _folder_schema(store: ObjectStore, schema: Any, others: list[Any]) -> Any:
-    """The schema, with those of the `others` fields in it that the folder has.
+def diagnose_folder(
+    store: ObjectStore, run: SinkRun, options: ColumnOptions
+) -> Iterator[Diagnosis]:
+    """Check the columns as `ParquetWriter` does, but write nothing."""
+    _, columns = _columns_of(run, options)
+    schema_of(columns, options.decimals)
+    if (content := store.read_durable(_COLUMNS_FILE)) is not None:
+        _folder_schema(content, columns, options)
+        yield Diagnosis("ok", f"{store.name} has the right columns")
+    if run.is_table and has_other_sinks(store, run.id):
+        yield Diagnosis("warning", f"{store.name} {_SHARED}", "give this sink a folder of its own")
+
+
+def _columns_of(
+    run: SinkRun, options: ColumnOptions
+) -> tuple[Callable[[SinkRow], tuple[Any, ...]], tuple[Column, ...]]:
+    """What makes the cells of a row, and the columns of a file."""
+    layout = layout_of(run, key=options.key, timestamp=options.timestamp)
+    added = _CHANGE_COLUMNS if run.is_table else ()
+    if taken := {one.name for one in added} & {one.name.casefold() for one in layout.columns}:
+        raise ConnectorError(f"the sink adds a column {min(taken)!r}", hint="rename the field")
+    return layout.tuple_of, (*layout.columns, *added)
+
+
+def _folder_schema(content: bytes, columns: tuple[Column, ...], options: ColumnOptions) -> Any:
+    """The columns' schema, with the types of 02b56778 where the folder's columns file has those.
 
     Most readers take the columns of one file for those of all, and drop or cast the rest.
     """
-    wanted = {field.name: _type_name(field.type) for field in schema}
-    content = store.read_durable(_COLUMNS_FILE)
-    if content is None:
-        store.create(_COLUMNS_FILE, json.dumps(wanted, indent=1).encode())
-        content = store.read_durable(_COLUMNS_FILE) or b"{}"
-    found = json.loads(content)
+    schema = schema_of(columns, options.decimals)
+    legacy = schema_of([one.legacy() for one in columns], {})
+    others = [one for one in legacy if one.name not in options.decimals]
+    wanted, found = _type_names(schema), json.loads(content)
     for field in others:
         if found.get(field.name) == _type_name(field.type):
             schema = schema.set(schema.get_field_index(field.name), field)
@@ -93,12 +127,11 @@ def _folder_schema(store: ObjectStore, schema: Any, others: list[Any]) -> Any:
             f"the folder has other columns: {'; '.join(changes)}",
             hint=f"write to another folder. To mix the files, delete {_COLUMNS_FILE} in this one",
         )
-    if store.create(_COLUMNS_FILE, content):
-        raise ConnectorError(
-            "the server ignores If-None-Match, so records could be written twice",
-            hint="use a version that supports conditional writes",
-        )
     return schema
+
+
+def _type_names(schema: Any) -> dict[str, str]:
+    return {field.name: _type_name(field.type) for field in schema}
 
 
 def _type_name(arrow_type: Any) -> str:
