@@ -46,8 +46,12 @@ def run(*command: object, cwd: Path, **variables: str) -> str:
 
 @pytest.fixture
 def source(tmp_path: Path) -> Path:
+    return copy_source(tmp_path)
+
+
+def copy_source(parent: Path) -> Path:
     """What a build needs of the checkout, with a stale codec that must not be shipped."""
-    folder = tmp_path / "source"
+    folder = parent / "source"
     shutil.copytree(ROOT / "flowlog", folder / "flowlog", ignore=shutil.ignore_patterns("__pyc*"))
     for name in "pyproject.toml", "hatch_build.py", "README.md", "LICENSE":
         shutil.copy(ROOT / name, folder)
