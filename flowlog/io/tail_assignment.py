@@ -29,14 +29,10 @@ class FileAssignment:
     """
 
     def __init__(
-        self,
-        stored: Mapping[str, Position],
-        found: Mapping[str, LogFile],
-        since_ns: int,
-        search: str,
+        self, stored: Mapping[str, Position], found: Mapping[str, LogFile], since_ns: int
     ) -> None:
         """`since_ns`: files outside the pattern that are no newer were there at the first start."""
-        self._stored, self._found, self._since_ns, self._search = stored, found, since_ns, search
+        self._stored, self._found, self._since_ns = stored, found, since_ns
         self._matcher = FileMatcher(found, since_ns)
         self.positions = dict(stored)
         self.files = self._matcher.match(stored)
@@ -70,7 +66,7 @@ class FileAssignment:
         log, naming = position.log, file.resembles.get(position.log)
         if position.is_skipped and file.is_in_pattern:  # The pattern was changed.
             return self._new_position(file, file.path)
-        if position.search is None:  # 02b56778 took such a file for rotated by its name.
+        if not position.path:  # 02b56778 took such a file for rotated by its name.
             is_assumed = position.is_rotated and naming == "inserted" and not file.is_packed
             position = replace(
                 position, path=file.path, modified_ns=file.modified_ns, is_assumed=is_assumed
@@ -93,7 +89,6 @@ class FileAssignment:
             path=file.path,
             target=link_target(log) if file.path == log else position.target,
             is_assumed=is_assumed,
-            search=self._search,
         )
         return position_at_end(file, position) if position.skip_bytes else position
 
@@ -108,10 +103,11 @@ class FileAssignment:
             return True
         # If no more than a header was read, the live file fits its position after a truncation too.
         position = stored[at_log[0]]
+        may_be_reused = not live.born_ns and live.modified_ns > position.modified_ns
         return any(
             file.path in self._matcher.free
             and max(position.modified_ns, self._since_ns + 1) <= file.modified_ns
-            and (file.is_packed or file.modified_ns <= live.modified_ns)
+            and (file.is_packed or may_be_reused or file.modified_ns <= live.modified_ns)
             and not self._is_named_otherwise(file, log, needs_example=file.is_in_pattern)
             and file.has(position)
             and not file.is_start_of(live)
@@ -165,7 +161,7 @@ class FileAssignment:
             if file.problem and file.is_in_pattern:
                 inode, size, _ = file.stamp
                 self.positions[uuid4().hex] = Position(
-                    file.path, inode, path=file.path, skip_bytes=size, search=self._search
+                    file.path, inode, path=file.path, skip_bytes=size
                 )
 
     def _is_old(self, file: LogFile) -> bool:
@@ -288,7 +284,6 @@ class FileAssignment:
             began_ns=min(file.born_ns, file.modified_ns),
             modified_ns=file.modified_ns,
             rotated_ns=self._rotated_ns(log) if log in self._names else 0,
-            search=self._search,
         )
 
     def _add(self, file: LogFile, position: Position) -> None:

@@ -48,9 +48,9 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True):
         copied_ns: the time of the newest copy that was seen before the file was rotated.
         rotated_ns: the time of the log's newest file when a rotation was last noticed.
         is_assumed: only its name and age say that the file was rotated. It is a log if it grows.
-        is_skipped: the file is known, but is not to be read.
+        is_skipped: the file is known, but is not to be read. With the inode 0, that goes for
+            every file at `log`.
         skip_bytes: what `start="latest"` leaves out, once the file can be opened.
-        search: the source's `rotated=` pattern.
     """
 
     log: str
@@ -69,7 +69,6 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True):
     is_assumed: bool = False
     is_skipped: bool = False
     skip_bytes: int = 0
-    search: str | None = None
 
 
 class FileMovedError(Exception):

@@ -37,7 +37,8 @@ class LogSearch:
     def scan(self, positions: Collection[Position]) -> dict[str, LogFile]:
         """The pattern's files, the candidates, and the files with the inode of a position, by path."""
         self.problems, self._last_listings, self._listings = {}, self._listings, {}
-        self.other_logs = set()
+        remembered = (one.log for one in positions if one.is_skipped and not one.inode)
+        self.other_logs = set(filter(os.path.exists, remembered))
         matched = self._pattern.find(self.problems)
         homes = {log: {log, link_target(log) or log} for log in matched}
         for one in positions:
@@ -100,8 +101,7 @@ class LogSearch:
                     return True
             if any(how != "same" for one in listings for how in one.by_log.get(name, {}).values()):
                 self.other_logs.add(os.path.join(folder, name))
-                return True
-            return False
+            return os.path.join(folder, name) in self.other_logs
 
         for listing in listings:
             for log in listing.by_log.keys() & logs:

@@ -21,7 +21,9 @@ REPLACED_KEEP_S: Final = 60.0
 HELD_MAX: Final = 128
 """So many logs are kept open, to be read to their end if they are deleted or moved away."""
 _SINCE: Final = "since"
-"""The position that holds the time of the newest rotated file at the first start, or -1."""
+"""The position that holds the time of the newest rotated file at the first start."""
+_SEARCH: Final = "search"
+"""The position that holds `rotated=`. The release 02b56778, which searches fewer places, deletes it."""
 _HINT: Final = (
     "If rotation moves files elsewhere, or names them otherwise, give rotated= their pattern"
 )
@@ -34,9 +36,10 @@ class LogTracker:
         self, pattern: FilePattern, rotated: FilePattern | None, stored: Mapping[str, Any]
     ) -> None:
         self._search = LogSearch(pattern, rotated)
-        self._rotated_text = rotated.text if rotated else ""
         stored = dict(stored)
         self._since_ns: int | None = stored.pop(_SINCE, None)
+        self._search_mark = {"log": "", "inode": 0, "rotated": rotated.text if rotated else ""}
+        self._is_new_search = stored.pop(_SEARCH, None) != self._search_mark
         self.positions = msgspec.convert(stored, dict[str, Position])
         self.files: dict[str, LogFile] = {}
         self._found: dict[str, LogFile] = {}
@@ -62,12 +65,14 @@ class LogTracker:
         since_ns = self._since_ns
         if since_ns is None:
             old = [file.modified_ns for file in self._found.values() if not file.is_in_pattern]
-            since_ns = max(old, default=-1)
+            since_ns = max(old, default=0)
         assignment = self._assign(since_ns, starts_at_end and self._since_ns is None)
         if assignment.positions != self.positions or assignment.files.keys() != self.files.keys():
             self._check_no_rotation(changed)
         if self._since_ns is None:
             self._since_ns = self._changes[_SINCE] = since_ns
+        if self._is_new_search:
+            self._changes[_SEARCH], self._is_new_search = self._search_mark, False
         self._apply(assignment)
         self._remember_other_logs()
         self._has_scanned = True
@@ -104,20 +109,14 @@ class LogTracker:
             self.release(name)
 
     def _assign(self, since_ns: int, skips_to_ends: bool) -> FileAssignment:
-        searches_wider = not self._has_scanned and self._has_new_search()
+        searches_wider = self._is_new_search and self._since_ns is not None
         while True:
             with suppress(UnreadableLogError):  # The next attempt goes without that file.
-                result = FileAssignment(self.positions, self._found, since_ns, self._rotated_text)
+                result = FileAssignment(self.positions, self._found, since_ns)
                 result.adopt_new_files(searches_wider=searches_wider)
                 if skips_to_ends:
                     result.skip_to_ends()
                 return result
-
-    def _has_new_search(self) -> bool:
-        """Whether the positions are those of 02b56778, or of another `rotated=` pattern."""
-        if not self.positions:
-            return self._since_ns not in (None, -1)
-        return all(one.search != self._rotated_text for one in self.positions.values())
 
     def _check_no_rotation(self, changed: list[LogFile]) -> None:
         """A scan is not atomic, so it may miss a file that is renamed meanwhile."""

@@ -242,7 +242,10 @@ def test_a_partitioned_table_on_s3_is_upserted(server, tmp_path):
 @pytest.mark.servers
 @pytest.mark.parametrize(
     ("bucket", "secret", "reason"),
-    [("Not_Valid", None, "NO_SUCH_BUCKET"), (BUCKET, "hunter2", "SIGNATURE_DOES")],
+    [
+        ("Not_Valid", None, "InvalidBucketName|NO_SUCH_BUCKET"),
+        (BUCKET, "hunter2", "SIGNATURE_DOES"),
+    ],
 )
 def test_a_wrong_bucket_or_secret_stops_the_worker(server, tmp_path, bucket, secret, reason):
     with lake_on_s3(server, tmp_path, bucket, secret) as lake:

@@ -219,6 +219,16 @@ def test_files_with_equal_content_are_each_read(log_in, tmp_path, monkeypatch):
     assert log.poll() == ["done"] * 4
 
 
+def test_an_empty_log_may_get_its_inode_back_where_files_have_no_birth(log_in, monkeypatch):
+    monkeypatch.setattr(tail_files, "birth_ns", lambda descriptor: 0)
+    log = log_in()
+    log.write("")
+    log.poll()
+    log.write("b\n")
+    log.write("a\n", log.shift())  # `renamecopy` copies after it has made the new file.
+    assert log.poll() == ["a", "b"]
+
+
 def test_a_log_that_was_copied_twice_goes_on_in_the_longer_copy(log_in):
     log = log_in()
     log.write("a\n")

@@ -60,7 +60,9 @@ def check_each_line_is_read_once(make_program, seed, folder, monkeypatch):
         ["*.log", "*", "**/*", "web-*.log" if make_program is Dated else "web.log"]
     )
     banner = rng.choice([None, "#fields", "#" * 1500])
-    if rng.random() < 0.3:  # as on a file system that does not tell when a file was made
+    # Some file systems do not tell when a file was made. The run then depends on which inodes
+    # are reused, and no seed repeats it, so only longer runs do this.
+    if rng.random() < 0.3 and EXAMPLES > 1:
         monkeypatch.setattr(tail_files, "birth_ns", lambda descriptor: 0)
     reader, written, is_down = Driver(fl.io.tail(logs / pattern)), defaultdict(list), False
 
