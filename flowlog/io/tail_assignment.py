@@ -250,6 +250,8 @@ class FileAssignment:
         is_plain_or_gzip = not file.is_packed or file.path.endswith(".gz")
         if file.is_in_pattern and is_plain_or_gzip:
             return False
+        if log not in self._known_logs:
+            log = max(self._known_logs & file.resembles.keys(), key=len, default=log)
         begun = [
             name
             for name in self._names[log]
