@@ -169,7 +169,7 @@ def _members(kind: type) -> Iterator[tuple[str, Any]]:
 
 def _fields(kind: type) -> list[str]:
     return [
-        f"{ast.unparse(node.target)}: {ast.unparse(node.annotation)}"
+        f"{ast.unparse(node.target)}: {ast.unparse(node.annotation)}".replace("'", '"')
         for node in _definition(kind).body
         if isinstance(node, ast.AnnAssign) and not ast.unparse(node.target).startswith("_")
     ]
