@@ -15,8 +15,9 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 import msgspec
@@ -51,6 +52,10 @@ class Bench:
     url: str
     database: psycopg.Connection[Any]
     row_count: int
+    earlier: Path | None = None
+    """Another checkout of flowlog, which runs as the peer "earlier"."""
+    round: int = 0
+    rates: dict[str, list[float]] = field(default_factory=dict)
 
     def create_topic(self, name: str) -> None:
         create_topic(Cluster(ClientSettings(bootstrap=self.bootstrap)), NewTopic(name, 1, 1))
@@ -70,7 +75,8 @@ def running(bench: Bench, who: str, job: str, name: str) -> Iterator[subprocess.
             command = [str(python_with(QUIX)), str(HERE / "quix_program.py"), *arguments]
         else:
             command = [sys.executable, str(HERE / "flowlog_program.py"), *arguments]
-        environment = os.environ | {"PYTHONPATH": str(HERE.parents[2])}
+        checkout = bench.earlier if who == "earlier" else HERE.parents[2]
+        environment = os.environ | {"PYTHONPATH": str(checkout)}
         process = subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log)
         try:
             yield process
@@ -83,7 +89,9 @@ def running(bench: Bench, who: str, job: str, name: str) -> Iterator[subprocess.
             process.wait()
 
 
-def measure(what: str, process: subprocess.Popen[bytes], done: Callable[[], int], end: int) -> None:
+def measure(
+    bench: Bench, what: str, process: subprocess.Popen[bytes], done: Callable[[], int], end: int
+) -> None:
     """Wait until `done` reaches `end`, and print the figures."""
     first, give_up_s = None, time.monotonic() + PATIENCE_S
     while True:
@@ -99,8 +107,10 @@ def measure(what: str, process: subprocess.Popen[bytes], done: Callable[[], int]
         print(f"{what:20} too few rows to measure")
         return
     rows, used_s = end - first[0], cpu_seconds(process.pid) - first[2]
+    rate = rows / (now_s - first[1])
+    bench.rates.setdefault(what, []).append(rate)
     print(
-        f"{what:20} {rows / (now_s - first[1]):9,.0f} rows/s {used_s / rows * 1e6:6.1f} µs CPU/row"
+        f"{what:20} {rate:9,.0f} rows/s {used_s / rows * 1e6:6.1f} µs CPU/row"
         f" {peak_resident_mb(process.pid) or 0:6.0f} MB",
         flush=True,
     )
@@ -115,21 +125,23 @@ def fill_topic(bench: Bench) -> None:
 
 
 def run_sink(bench: Bench, who: str, job: str) -> None:
-    name, execute = f"{who.lower()}_{job}", bench.database.execute
+    name, execute = f"{who.lower()}_{job}{bench.round}", bench.database.execute
     execute(f"CREATE TABLE {name} ({COLUMNS}{', PRIMARY KEY (id)' * (job == 'upsert')})")
     # Counting the rows would take the server's time. They arrive in order, so the last one tells.
     last = f"SELECT max(id) FROM {name}"
     if job == "append":
         last += f" WHERE ctid >= (SELECT format('(%s,0)', greatest(0, pg_relation_size('{name}') / 8192 - 300))::tid)"
     with running(bench, who, job, name) as process:
-        measure(f"{job}, {who}", process, lambda: next(execute(last))[0] or 0, bench.row_count)
+        measure(
+            bench, f"{job}, {who}", process, lambda: next(execute(last))[0] or 0, bench.row_count
+        )
     found = [Sale(*row) for row in execute(f"SELECT * FROM {name} ORDER BY id")]
     assert found == bench.sales(bench.row_count), f"{who} has written other rows"
 
 
 def run_source(bench: Bench, who: str) -> None:
     """A snapshot, then as many inserts, which wait in the slot while the program is paused."""
-    name, execute, count = who.lower(), bench.database.execute, bench.row_count
+    name, execute, count = f"{who.lower()}{bench.round}", bench.database.execute, bench.row_count
     topic = f"{name}.public.{name}"
     bench.create_topic(topic)
     execute(f"CREATE TABLE {name} ({COLUMNS}, PRIMARY KEY (id))")
@@ -141,7 +153,7 @@ def run_source(bench: Bench, who: str) -> None:
             """Markers of transactions count too, but they are few."""
             return consumer.get_watermark_offsets(TopicPartition(topic, 0))[1]
 
-        measure(f"snapshot, {who}", process, end_offset, count)
+        measure(bench, f"snapshot, {who}", process, end_offset, count)
         is_streaming = "SELECT FROM pg_stat_replication WHERE state = 'streaming'"
         while not execute(is_streaming).rowcount and process.poll() is None:
             time.sleep(POLL_S)
@@ -153,7 +165,7 @@ def run_source(bench: Bench, who: str) -> None:
         )
         before = end_offset()
         process.send_signal(signal.SIGCONT)
-        measure(f"changes, {who}", process, lambda: end_offset() - before, count)
+        measure(bench, f"changes, {who}", process, lambda: end_offset() - before, count)
         found = _read(consumer, topic, 2 * count)
     assert sorted(found, key=lambda one: one.id) == bench.sales(2 * count), f"{who} has other rows"
     while execute("SELECT FROM pg_replication_slots WHERE active").rowcount:
@@ -169,11 +181,22 @@ def _read(consumer: Consumer, topic: str, count: int) -> list[Sale]:
     return found
 
 
+def print_ratios(bench: Bench) -> None:
+    for what, rates in bench.rates.items():
+        job, who = what.split(", ")
+        if who != "flowlog" and (own := bench.rates.get(f"{job}, flowlog")):
+            print(f"{job}: {median(own) / median(rates):.2f} times the median rate of {who}")
+
+
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=500_000)
     parser.add_argument("--only", choices=["sink", "source"])
     parser.add_argument("--quick", action="store_true", help="50,000 rows, and no peers")
+    parser.add_argument(
+        "--against", type=Path, help="a checkout of flowlog with its codec, in place of the peers"
+    )
+    parser.add_argument("--rounds", type=int, default=1)
     options = parser.parse_args(arguments)
     with ExitStack() as stack:
         server = stack.enter_context(PostgresServer({"fsync": "off"}, wal_level="logical"))
@@ -182,15 +205,26 @@ def main(arguments: Sequence[str] | None = None) -> None:
         broker.start()
         database = stack.enter_context(psycopg.connect(server.url, autocommit=True))
         row_count = 50_000 if options.quick else options.rows
-        bench = Bench(f"127.0.0.1:{broker.port}", server.url, database, row_count)
+        earlier = options.against and options.against.resolve()
+        bench = Bench(f"127.0.0.1:{broker.port}", server.url, database, row_count, earlier)
         if options.only != "source":
             fill_topic(bench)
-            for job in "append", "upsert":
-                for who in ["flowlog"] if options.quick else ["flowlog", "Quix"]:
-                    run_sink(bench, who, job)
-        if options.only != "sink":
-            for who in ["flowlog"] if options.quick else ["flowlog", "Debezium"]:
-                run_source(bench, who)
+
+        def programs(peer: str) -> list[str]:
+            """They take turns at going first."""
+            peers = ["earlier"] if earlier else [] if options.quick else [peer]
+            return [*peers, "flowlog"] if bench.round % 2 else ["flowlog", *peers]
+
+        for number in range(options.rounds):
+            bench = replace(bench, round=number)
+            if options.only != "source":
+                for job in "append", "upsert":
+                    for who in programs("Quix"):
+                        run_sink(bench, who, job)
+            if options.only != "sink":
+                for who in programs("Debezium"):
+                    run_source(bench, who)
+        print_ratios(bench)
 
 
 if __name__ == "__main__":
