@@ -274,7 +274,10 @@ class _Generator:
     def __init__(self, aggregation: Aggregation[Any], value_type: Any) -> None:
         self._aggregation = aggregation
         self._value_type = value_type
-        self._constants: dict[str, Any] = {}
+        self._constants: dict[str, Any] = {
+            "INFINITIES": (float("inf"), float("-inf")),
+            "refuse_undo": _refuse_undo,
+        }
         self._reads: dict[Of, tuple[str, Any]] = {}
         self._generic_fields: set[str] = set()
         self._read_lines: list[str] = []
@@ -567,6 +570,7 @@ _REGISTERS: Final = _Part(
     store="s.{p} = sketches.with_rank(s.{p}, *{p})",
     merge="a.{p} = sketches.merge_registers(a.{p}, b.{p})",
 )
+_CHECK_FINITE: Final = "if {x} != {x} or {x} in INFINITIES: refuse_undo({p!r}, {x})\n"
 _SCORES: Final = (int, float, Decimal, tuple, time, *_TEXT, *_TIMES)
 
 
@@ -583,6 +587,13 @@ def _refuse_number(column: str, field: str, value: Any) -> NoReturn:
     raise ValueError(f"{problem}; filter such records out") from None
 
 
+def _refuse_undo(part: str, value: Any) -> NoReturn:
+    raise ValueError(
+        f"{part}: a row with {value} has changed, and that value cannot be subtracted; filter such"
+        " rows out before `by`, and run flowlog app reset"
+    )
+
+
 def _stored(kind: Any) -> Any:
     """A type that was inferred from one call may be too narrow, as for `x if x > 9 else 0`."""
     return int | float if kind is int else kind
@@ -596,7 +607,7 @@ def _sum(kind: Any) -> _Part:
         compute="{p} = s.{p} + {x}",
         store="s.{p} = {p}",
         merge="a.{p} += b.{p}",
-        undo_compute="{p} = s.{p} - {x}",
+        undo_compute=_CHECK_FINITE + "{p} = s.{p} - {x}",
         undo_store="s.{p} = {p}",
         is_exact=is_whole,  # adding fractions in another order gives another last digit
     )
@@ -612,7 +623,7 @@ def _mean(kind: Any) -> _Part:
         compute="{p} = s.{p}[0] + 1, s.{p}[1] + {x}",
         store="s.{p} = {p}",
         merge="a.{p} = a.{p}[0] + b.{p}[0], a.{p}[1] + b.{p}[1]",
-        undo_compute="{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
+        undo_compute=_CHECK_FINITE + "{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
         undo_store="s.{p} = {p}",
         is_exact=total.is_exact,
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import statistics
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Any, TypedDict
 from uuid import UUID
 
@@ -94,6 +95,16 @@ def test_what_was_added_can_be_taken_out_again(kept: list[Click], undone: list[C
     for click in undone:
         state = undo(state, click)
     assert state == fold(ready, kept)
+
+
+@pytest.mark.parametrize("column", [fl.sum, fl.mean])
+@pytest.mark.parametrize("number", [float("nan"), float("-inf"), Decimal("NaN"), Decimal("Inf")])
+def test_a_number_that_is_not_finite_is_not_subtracted(column, number):
+    ready = fl.agg(result=column("x")).for_values(dict)
+    state = fold(ready, [{"x": 1}, {"x": number}])
+    state = ready.undo("groups")(state, {"x": 1})
+    with pytest.raises(ValueError, match="cannot be subtracted"):
+        ready.undo("groups")(state, {"x": number})
 
 
 def test_what_cannot_be_undone_says_so() -> None:
