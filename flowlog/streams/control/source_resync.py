@@ -5,7 +5,7 @@ The command only appends a request to the connector log. `runtime/connectors/res
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from uuid import uuid4
@@ -16,6 +16,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.connectors import DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
@@ -77,14 +78,24 @@ def survey_source(admin: Admin, topology: Topology, source: DeclaredSource) -> S
     held = admin.offset_ranges(admin.partitions([source.name])).values()
     expires = "delete" in admin.topic_settings(source.name).get("cleanup.policy", "delete")
     of_sinks = {one.topic.name for one in topology.connectors if one.kind == "sink"}
+    erasures = ErasureLog(admin, source.app).read().requests
     return SourceRepairFacts(
         source,
         has_workers=bool(admin.members(source.group)),
         is_removed=ConnectorLog(admin, source.app).read().removal_of(source.name) is not None,
         is_stream=source.name in {*topology.stream_topics(), *of_sinks},
-        has_erasures=bool(ErasureLog(admin, source.app).read().requests),
+        has_erasures=not all(_spares(one, source.name) for one in erasures),
         has_expired_keys=expires and any(one.start for one in held),
     )
+
+
+def _spares(erasure: Erasure, topic: str) -> bool:
+    """Whether the app read the topic at that time, and erased no key that came from it."""
+
+    def is_among(origins: Iterable[str]) -> bool:
+        return any(one.partition(" by ")[0] == topic for one in origins)
+
+    return is_among(erasure.spared) and not is_among(erasure.origins)
 
 
 def plan_source_repair(

@@ -8,7 +8,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.control.change_plan import doubts
+from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.inventory import take_inventory
+from flowlog.streams.control.source_resync import _spares
 from flowlog.streams.errors import StateError
 from tests.streams.simulation import commands
 from tests.streams.simulation.mirror import Mirror
@@ -46,6 +48,19 @@ def test_a_bad_row_of_the_snapshot_has_not_vanished(mirror):
         mirror.run(commands.resync_source(mirror.app, "rows"))
         mirror.work()
         assert mirror.sinks["copy"].table == expected
+
+
+@pytest.mark.parametrize(
+    ("table", "spared"), [("rows", ["b"]), ("by-value", ["b"]), ("other", ["a"])]
+)
+def test_an_erasure_holds_up_only_the_sources_of_its_keys(table, spared):
+    app = fl.App("shop")
+    first = app.topic("a", value=str)
+    first.count(name="rows")
+    first.by(lambda value: value, name="value").count(name="by-value")
+    app.topic("b", value=str).count(name="other")
+    request = plan_forget(app.topology(), "k", lambda _: b"k", [table]).request
+    assert [topic for topic in ("a", "b", "later") if _spares(request, topic)] == spared
 
 
 def test_a_resync_after_an_erasure_needs_a_confirmation(mirror):
