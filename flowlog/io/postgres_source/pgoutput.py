@@ -235,13 +235,15 @@ class Decoder:
             if cells[at] is _UNCHANGED:
                 if old is None or not isinstance(old[at], bytes):
                     raise self._error(
-                        f"does not have REPLICA IDENTITY FULL, so an update lacks {column.name!r}"
+                        f"does not have REPLICA IDENTITY FULL, so an update lacks {column.name!r}",
+                        hint="first remove what prevents REPLICA IDENTITY FULL, which flowlog doctor"
+                        " FILE.py names, or take that field out of the source's type",
                     )
                 cells[at] = old[at]
         return cells
 
-    def _error(self, problem: str) -> MissedChangesError:
-        return MissedChangesError(f"table {self._table.name} {problem}")
+    def _error(self, problem: str, *, hint: str = "") -> MissedChangesError:
+        return MissedChangesError(f"table {self._table.name} {problem}", hint=hint)
 
 
 def _tuple_at(message: bytes, at: int) -> tuple[list[Any], int]:

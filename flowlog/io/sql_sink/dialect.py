@@ -126,6 +126,10 @@ class Dialect(ABC):
     def column_type(self, column: Column) -> str:
         """For a new column."""
 
+    def adding_statement(self, target: Target, column: Column) -> str:
+        definition = f"{quoted(column.name)} {self.column_type(column)}"
+        return f"ALTER TABLE {target.quoted} ADD COLUMN {definition}"
+
     @abstractmethod
     def engine(self, url: DatabaseUrl) -> Engine:
         """It does not connect yet."""
@@ -149,6 +153,10 @@ class Dialect(ABC):
     @abstractmethod
     def unique_indexes(self, connection: Connection) -> Sequence[UniqueIndex]:
         """They include the primary key."""
+
+    def referring_tables(self, connection: Connection) -> Sequence[str]:
+        """The other tables with a foreign key to the target, if the connection enforces such keys."""
+        return ()
 
     @abstractmethod
     def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:

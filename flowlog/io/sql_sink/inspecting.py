@@ -47,8 +47,13 @@ class SqlInspection:
             yield Diagnosis("ok", f"the columns of table {target.quoted} fit the rows")
             for one in added:
                 yield Diagnosis("ok", f"the sink will add column {one.name!r}")
-            if added:
-                yield from self._lacking(connection, target.name, "ALTER")
+            if added and not dialect.has_right(connection, target.name, "ALTER"):
+                statements = "; ".join(dialect.adding_statement(target, one) for one in added)
+                yield Diagnosis(
+                    "failed",
+                    f"the user may not alter table {target.quoted}",
+                    f"connect as the table's owner, or ask the owner to run: {statements}",
+                )
             yield from dialect.diagnose(connection)
 
     def resources(self) -> list[OutsideResource]:

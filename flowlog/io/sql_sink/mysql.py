@@ -131,6 +131,16 @@ class MySql(Dialect):
             for name, spelled, _, nullable, _, default, extra, *_ in rows
         ]
 
+    def referring_tables(self, connection: sa.Connection) -> Sequence[str]:
+        """The server hides the tables on which the user has no right."""
+        query = """
+            SELECT DISTINCT table_name FROM information_schema.key_column_usage
+            WHERE referenced_table_schema = coalesce(:schema, database()) AND referenced_table_name = :name
+                AND (table_schema, table_name) <> (referenced_table_schema, referenced_table_name)
+        """
+        names = {"schema": self._target.schema, "name": self._target.name}
+        return sorted(connection.scalars(sa.text(query), names))
+
     def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
         indexes: dict[str, UniqueIndex] = {}
         query = f"SHOW INDEX FROM {self._target.quoted} WHERE Non_unique = 0"

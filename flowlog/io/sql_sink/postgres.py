@@ -95,6 +95,16 @@ class Postgres(Dialect):
             self._attributes = attributes
         return self._found
 
+    def referring_tables(self, connection: sa.Connection) -> Sequence[str]:
+        query = """
+            WITH own AS (
+                SELECT to_regclass(:name) UNION SELECT relid FROM pg_partition_tree(to_regclass(:name))
+            )
+            SELECT DISTINCT conrelid::regclass::text FROM pg_constraint
+            WHERE confrelid IN (TABLE own) AND conrelid NOT IN (TABLE own) ORDER BY 1
+        """
+        return connection.scalars(sa.text(query), {"name": self._target.quoted}).all()
+
     def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
         rows = _driver(connection).execute(_UNIQUE_INDEXES, [self._target.quoted])
         return [

@@ -22,7 +22,7 @@ from flowlog.streams.connectors.protocols import (
 )
 
 from .connecting import connected, translated
-from .dialect import Convert, Dialect, Found, Row, Target, quoted
+from .dialect import Convert, Dialect, Found, Row, Target
 from .key_owners import StoredOwners
 from .offsets import FORMAT_MARK, StoredOffsets
 from .own_tables import POSTPONED_TABLE, exists
@@ -120,9 +120,15 @@ class SqlWriter:
         with self._transaction():
             return self._offsets.checksums()
 
-    def may_start_over(self) -> bool:
+    def referring_tables(self) -> Sequence[str]:
         with self._transaction():
-            return not (self._offsets.has_other_sinks() and self._has_table() and self._has_rows())
+            return self._dialect.referring_tables(self._connection)
+
+    def may_start_over(self) -> bool:
+        is_referenced = bool(self.referring_tables())
+        with self._transaction():
+            is_shared = is_referenced or self._offsets.has_other_sinks()
+            return not (is_shared and self._has_table() and self._has_rows())
 
     def start_over(self, offsets: Mapping[int, int]) -> None:
         connection, table = self._connection, self._new_table()
@@ -251,8 +257,7 @@ class SqlWriter:
 
     def _add_column(self, column: Column) -> str:
         """Return the statement."""
-        definition = f"{quoted(column.name)} {self._dialect.column_type(column)}"
-        statement = f"ALTER TABLE {self._target.quoted} ADD COLUMN {definition}"
+        statement = self._dialect.adding_statement(self._target, column)
         self._dialect.limit_lock_wait(self._connection)
         with closing(self._connection.connection.cursor()) as cursor:
             cursor.execute(statement)

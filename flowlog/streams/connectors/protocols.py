@@ -284,7 +284,7 @@ class RepairableWriter(SinkWriter, Protocol):
         ...
 
     def may_start_over(self) -> bool:
-        """False if the target may have rows of other sinks."""
+        """False if the target may have rows of other sinks, or if other data depends on its rows."""
         ...
 
     def start_over(self, offsets: Mapping[int, int]) -> None:

@@ -250,7 +250,7 @@ def connector_notes(plan: ResetPlan, topics: Iterable[str]) -> Iterator[str]:
         if one.kind == "source":
             yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
         elif any(one.name == cleared.name for cleared in plan.cleared):
-            yield f"sink {one.name} follows its table: its rows are deleted, and written again as they are recomputed"
+            yield f"sink {one.name} follows its table: its rows are deleted, and written again as they are recomputed. If foreign keys refer to its target, rows are only overwritten"
         elif one.table is not None and output_topics(one.table):
             yield f"warning: sink {one.name} keeps the rows that are not computed again; to delete them, run flowlog sink resync APP {one.name}"
         elif one.repeats_after_reset:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flowlog.client.offsets import Partition
+from flowlog.streams.connectors.referenced import RESET_HEADER
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.resyncs import RowLayout, emitted_key
@@ -70,7 +71,7 @@ def clear_sink(admin: Admin, app: str, sink: ClearedSink, before_step: Callable[
             for number, row in enumerate(rows.differences(), 1):
                 if (key := emitted_key(row.key, sink.layout)) is not None:
                     part = Partition(sink.topic, partition_of(key, count))
-                    transaction.write(part, (key, None, row.old_ms or 0, None, None))
+                    transaction.write(part, (key, None, row.old_ms or 0, [RESET_HEADER], None))
                 if number % BATCH_ROWS == 0:
                     before_step()
                     transaction.commit({})

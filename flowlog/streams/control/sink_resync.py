@@ -15,6 +15,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
 from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkWriter
+from flowlog.streams.connectors.referenced import tables_referring_to
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.resyncs import Resync
@@ -42,6 +43,7 @@ class SinkRepairFacts:
     app: the application id of the live version.
     can_empty: the sink can delete the target's rows, and no other sink has written any.
     erased_ends: the topic's end offsets after each erasure in the sink's table.
+    referring: the tables that have foreign keys to the target.
     """
 
     sink: DeclaredSink
@@ -52,6 +54,7 @@ class SinkRepairFacts:
     can_empty: bool
     has_workers: bool
     erased_ends: Sequence[Mapping[int, int]] = ()
+    referring: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +105,7 @@ def open_for_repair(
                 for request, ends in erasures.cuts_in(topic, topic_id)
                 if sink.table and is_affected(sink.table, request.tables)
             ],
+            referring=tables_referring_to(writer),
         )
         yield writer, facts
 
@@ -123,7 +127,10 @@ def plan_repair(
     if not starts_over:
         # A table's target that has had every delete only needs the rows.
         if not accepts_gap and (table is None or gaps or any(one.reset for one in parts)):
-            raise _not_empty(sink, "cannot delete the rows that its target has")
+            reason = "cannot delete the rows that its target has"
+            if facts.referring:
+                reason += f": through foreign keys, that could change {', '.join(facts.referring)}"
+            raise _not_empty(sink, reason)
         starts = {number: one.commit.offset for number, one in now.items() if one.problem}
         _refuse_skipped_erasures(facts, starts)
     elif facts.has_workers and not facts.can_empty and table is None:

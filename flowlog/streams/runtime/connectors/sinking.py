@@ -27,6 +27,7 @@ from flowlog.streams.connectors.protocols import (
     SinkRow,
     SinkRun,
 )
+from flowlog.streams.connectors.referenced import RESET_HEADER, tables_referring_to
 from flowlog.streams.control.connector_log import ConnectorLog, SinkReplay
 from flowlog.streams.control.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
@@ -132,6 +133,7 @@ class _SinkFeeder:
             sink, turn, self._topic_id, self._events, self._commits, self._store_replayed
         )
         self._move_count = 0
+        self._referring: Sequence[str] = ()
         self._keeps_offsets = False
         self._checks_effect = checks_effect
         """Only of a run's first write. If a later one has no effect, the run ends and another begins."""
@@ -166,6 +168,7 @@ class _SinkFeeder:
     def _open_reader(self) -> BoundedReader:
         """Raises ConnectorError if the target does not fit the topic."""
         sink, problems = self._sink, []
+        self._referring = tables_referring_to(self._writer) if sink.is_table else ()
         self._events.read()  # Before the survey, so that no later resync goes unnoticed.
         self._move_count = self._resync_count()
         for facts in survey_sink(self._admin, sink, self._writer, self._topic_id, self._partitions):
@@ -267,6 +270,8 @@ class _SinkFeeder:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
         wanted = self._replays.without_letters(partition, self._erased.without_old(messages))
         limit = self._sink.info.batch_records
+        if self._referring:
+            wanted = self._without_reset(wanted)
         at, base = 0, position_of(self._commits[partition].generation, 0)
         while batch := wanted[at : at + limit]:
             rows, error = self._decoder.decode(batch, base)
@@ -280,6 +285,18 @@ class _SinkFeeder:
                 at += 1
         if messages and self._commits[partition].offset <= messages[-1].offset():
             self._store(partition, [], messages[-1])
+
+    def _without_reset(self, messages: Sequence[Any]) -> Sequence[Any]:
+        kept = [one for one in messages if RESET_HEADER not in (one.headers() or ())]
+        if len(kept) < len(messages):
+            log.warning(
+                "sink %s keeps its rows through the reset, because foreign keys of %s refer to them:"
+                " delete the rows that the app no longer computes yourself",
+                self._sink.name,
+                ", ".join(self._referring),
+                extra=RARELY,
+            )
+        return kept
 
     def _write_rows(self, partition: int, rows: list[SinkRow], messages: Sequence[Any]) -> None:
         """Halve a refused batch until the row is found."""
