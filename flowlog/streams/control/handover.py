@@ -10,6 +10,7 @@ from flowlog.streams.operators.command_records import AggregateTopics
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import Step, Versions
+from flowlog.streams.topology.build_scope import steps_behind
 from flowlog.streams.topology.topology import Topology
 
 
@@ -111,6 +112,24 @@ def next_step(
     elif now.is_level(versions.number, versions.followed) and not now.disagreeing(timed):
         return ""
     return None
+
+
+def lagging_topic(topology: Topology, now: ProgressPair, timed: Mapping[str, str]) -> str:
+    """A topic whose readers in the new version lack a time that a repartitioning gave the live ones.
+
+    A split task goes on with its parent's stream time, which may be that of another task's record.
+    Upstream topics come first: the windows that close there must not be late downstream.
+    """
+    topics = now.disagreeing(timed) if topology.placement.number else []
+    for topic in sorted(topics, key=lambda x: -len(steps_behind(topology.sub_topology_of(x))))[:1]:
+        times = {part.number: ms for part, ms in now.new.times.items() if part.topic == topic}
+        latest_ms = max(times.values(), default=-1)
+        if all(
+            ms <= now.live.times.get(Partition(timed[topic], n), ms) <= latest_ms
+            for n, ms in times.items()
+        ):
+            return topic
+    return ""
 
 
 def timed_topics(topology: Topology, live: str) -> dict[str, str]:

@@ -30,7 +30,14 @@ from flowlog.streams.topology.topology import Topology
 
 from .change_survey import live_inventory
 from .connector_checks import check_connectors
-from .handover import ProgressPair, VersionProgress, next_step, progress_of, timed_topics
+from .handover import (
+    ProgressPair,
+    VersionProgress,
+    lagging_topic,
+    next_step,
+    progress_of,
+    timed_topics,
+)
 from .inventory import state_folders, take_inventory
 from .letters import AppLetters
 from .logs import VersionLog, mark_partly_built
@@ -258,7 +265,7 @@ class Rebuild:
         """
         before, before_s = ProgressPair(VersionProgress(), VersionProgress()), 0.0
         since_s = reported_s = self._clock.monotonic_s()
-        step = ""
+        step = lagging = ""
         while True:
             pause(POLL_INTERVAL_S)
             try:
@@ -269,6 +276,8 @@ class Rebuild:
                     raise self._superseded_error()
                 if self.options.holds and versions.cut:
                     return
+                if versions.lagging != lagging:
+                    lagging, since_s = versions.lagging, self._clock.monotonic_s()
                 if versions.step != step:
                     step, since_s = versions.step, self._clock.monotonic_s()
                     self._report(self._describe(versions))
@@ -386,7 +395,10 @@ class Rebuild:
             self._log.propose(versions.then(step=step))
         elif versions.step != "building":
             is_level = now.is_level(versions.number, versions.followed)
-            if waited_s > (AGREE_S if is_level else GIVE_UP_S):
+            lagging = lagging_topic(self._topology, now, timed) if is_level else ""
+            if lagging not in ("", versions.lagging):
+                self._log.propose(versions.then(lagging=lagging))
+            elif waited_s > (AGREE_S if is_level else GIVE_UP_S):
                 if is_level:
                     self._note_disagreement(now.disagreeing(timed)[0], versions.live)
                 self._try_later(versions)

@@ -57,8 +57,13 @@ def skip_expired_time(
     ):
         return
     for old in olds.values():
-        if old.stream_time_ms > task.stream_time_ms:
-            progress.advance_to(old.stream_time_ms)
-            task.pipeline.process_stages()
+        take_stream_time(task, old)
         for name, sent in progress.marks.sent.items():
             sent.time_ms = max(sent.time_ms, old.sent.get(topology.topic_in(live, name), -1))
+
+
+def take_stream_time(task: Task, old: TaskPosition) -> None:
+    """Close the windows that the live version's task has closed. The task must have read all its input."""
+    if old.stream_time_ms > task.stream_time_ms:
+        task.progress.advance_to(old.stream_time_ms)
+        task.pipeline.process_stages()

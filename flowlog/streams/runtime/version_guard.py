@@ -60,7 +60,7 @@ from flowlog.streams.topology.rekeying import has_state
 from flowlog.streams.topology.switched_off import without_steps
 from flowlog.streams.topology.topology import Topology
 
-from .inheritance import inherit, skip_expired_time
+from .inheritance import inherit, skip_expired_time, take_stream_time
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
@@ -242,6 +242,11 @@ class VersionGuard:
         inherit(task, self._topology, live, self._live_positions)
         if any(one.topic in task.topics for one in self._log.versions.missed):
             skip_expired_time(task, self._topology, live, self._live_positions)
+        if (lagging := self._log.versions.lagging) in task.topics:
+            part = self._topology.topic_in(live, lagging), task.partition
+            old = self._live_positions.get(part)
+            if old and old.finished == self._role.drain_request:  # It has not resumed.
+                take_stream_time(task, old)
         return not task.calls.is_waiting
 
     def check(self) -> None:

@@ -94,6 +94,8 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     deferred: the records that the next version leaves to replays.
     missed: the input that it lacks, which the user has accepted.
     cut: where `rebuild --hold` has compared the versions.
+    lagging: in a handover, a topic whose readers in the next version take the live version's stream
+        times. It holds for this entry only.
     replaced: the previous version, until the command has done its work after the switch; then 0.
     leftover: that version's topics. Earlier releases have no `previous`, and delete these.
     last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
@@ -115,6 +117,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     cut: HeldCut | None = None
     previous: PreviousVersion | None = None
     erasure: int = 0
+    lagging: str = ""
 
     @property
     def is_rollback(self) -> bool:
@@ -132,12 +135,12 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
             return self
         if entry.rebuild and entry.rebuild == self.rebuild:
             # A worker of an earlier release that resumes drops the fields that it does not know.
-            return self.then(step=entry.step, cut=entry.cut or self.cut)
+            return self.then(step=entry.step, cut=entry.cut or self.cut, lagging=entry.lagging)
         return entry
 
-    def then(self, **changes: Any) -> Versions:
+    def then(self, *, lagging: str = "", **changes: Any) -> Versions:
         """The next entry, with these changes."""
-        return msgspec.structs.replace(self, number=self.number + 1, **changes)
+        return msgspec.structs.replace(self, number=self.number + 1, lagging=lagging, **changes)
 
     def settled(self, **changes: Any) -> Versions:
         """The entry after which nothing is being built."""
