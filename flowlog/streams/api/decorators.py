@@ -507,6 +507,11 @@ def add_aggregation(
     options: TableOptions,
 ) -> FoldNode:
     """Add a table of aggregates."""
+    if not isinstance(aggregation, Aggregation):
+        raise ConfigError(
+            f"agg= takes the result of fl.agg(), not a {type(aggregation).__name__}",
+            hint='name each column in fl.agg(), as in agg=fl.agg(users=fl.count_distinct("user"))',
+        )
     if options.name is None:
         raise ConfigError("a table made with fl.agg() needs a name", hint='name="..."')
     name = checked_name(options.name, "table")
