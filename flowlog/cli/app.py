@@ -34,6 +34,7 @@ from flowlog.streams.control.reset import (
     ResetPlan,
     apply_reset,
     connector_notes,
+    erasure_warning,
     plan_reset,
     survey_reset,
 )
@@ -233,6 +234,8 @@ def reset_command(
         "output topics keep their old records, including rows that the app no longer computes:"
         " delete a topic that must match its table"
     )
+    if erased := erasure_warning(facts):
+        chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")
     for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note.replace(" APP", f" {app}") if topology else note)
     for one in advised_findings(topology, inventory) if topology else ():
@@ -242,7 +245,8 @@ def reset_command(
         return
     if not yes:
         in_sinks = " and their rows in sinks" if plan.cleared else ""
-        confirm(name, f"resetting {name} deletes its tables{in_sinks}, which are then recomputed")
+        effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
+        confirm(name, f"{effect}; {erased}" if erased else effect)
         plan = plan_reset(survey(), own_topics)  # A worker may have run meanwhile.
     try:
         if count := apply_reset(admin, plan):

@@ -10,7 +10,11 @@ import click
 from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
 from flowlog.streams.control.repartition import apply_repartition, survey_repartition
-from flowlog.streams.control.repartition_plan import RepartitionPlan, plan_repartition
+from flowlog.streams.control.repartition_plan import (
+    RepartitionPlan,
+    order_warnings,
+    plan_repartition,
+)
 from flowlog.streams.progress.writers import WRITERS_MAX
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -61,6 +65,8 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
         chosen.note(
             f"the first steps on {topic} have no state, and one task for each of its partitions"
         )
+    for warning in order_warnings(plan):
+        chosen.note(f"warning: {warning}")
     if dry_run:
         return
     if not yes:

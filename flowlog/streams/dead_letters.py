@@ -53,7 +53,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     era: of a source record in a repartition topic; see `ErasedKeys`.
     counted: the stores that have the record already, through a rebuild.
     has_results: another version has written the record's results, so only stores lack it.
-    filled: the targets of backfills from before a reset, which a replay leaves out.
+    filled: the targets of backfills from before a reset or a switch, which a replay leaves out.
     sink: the step is a sink, which replays the letter itself. The obstacle holds only for tasks.
     """
 

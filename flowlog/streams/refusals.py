@@ -148,9 +148,9 @@ def unfinished_walk(table: str) -> StateError:
     )
 
 
-def switch_blocked(reason: str, hint: str) -> StateError:
+def switch_blocked(reason: str, hint: str, command: str = "") -> StateError:
     """The next version cannot take over yet. What has been built of it is kept."""
-    return StateError(reason, code="SWITCH_BLOCKED", hint=hint)
+    return StateError(reason, code="SWITCH_BLOCKED", hint=hint, try_command=command)
 
 
 def kept_table_queried(table: str) -> StateError:

@@ -12,13 +12,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.dead_letters import Letter, StepInput
+from flowlog.streams.dead_letters import BACKFILL_ROLE, Letter, StepInput
 from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange
 from flowlog.streams.topology.build_scope import steps_from, steps_off
 from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node, source_topics
 from flowlog.streams.topology.replay import steps_done
 from flowlog.streams.topology.topology import Topology
@@ -34,8 +35,15 @@ class LetterCarrier:
     """For the version that is being built."""
 
     def __init__(
-        self, topology: Topology, live: str, kept: Collection[str], missed: Collection[MissedRange]
+        self,
+        topology: Topology,
+        live: str,
+        kept: Collection[str],
+        missed: Collection[MissedRange],
+        positions: Iterable[TaskPosition],
     ) -> None:
+        """`positions`: those of the live version."""
+        self._backfilled = {x for one in positions for x in one.backfilled}
         self._missed = missed
         self._topology, self._kept = topology, set(kept)
         self._steps, self._off = all_steps(topology), steps_off(topology, kept)
@@ -47,7 +55,8 @@ class LetterCarrier:
         return [
             node
             for node in self._steps
-            if node.name == letter.step and (given is None or given.role == node.replay_role)
+            if node.name == letter.step
+            and (given is None or given.role.removeprefix(BACKFILL_ROLE) == node.replay_role)
         ]
 
     def is_off(self, letter: Letter) -> bool:
@@ -64,8 +73,8 @@ class LetterCarrier:
             if not one.obstacle and not (has_replays and one.input and self.steps_of(one))
         ]
 
-    def refuse_backfilled(self, letters: Iterable[Letter], live: Iterable[TaskPosition]) -> None:
-        """Raises StateError for a letter whose replay needs to know the live version's backfills."""
+    def refuse_backfilled(self, letters: Iterable[Letter]) -> None:
+        """Raises StateError for a letter whose record both a backfill and the build give to its step."""
         topology = self._topology
         recomputed = {node.name for _, node in topology.stores()} - self._kept
         read = {
@@ -75,24 +84,35 @@ class LetterCarrier:
             if x.node not in self._off
         }
         recomputed |= {old for old, new in self._topics.items() if new in read}
-        ranges = {x for one in live for x in one.backfilled}
         for letter in (one for one in letters if not one.obstacle):
-            given, origin = letter.input, letter.origin
-            backfills = [one.targets for one in ranges if one.includes(origin)]
-            backfills += [given.filled] if given else []
+            given = letter.input
+            if given and self.is_off(letter):
+                continue
             steps = [x for x in self.steps_of(letter) if x.takes_replays or x.decodes_stream]
             # No backfill passes state, so a replay that begins at a store reaches no other target.
             is_at_store = bool(steps) and all(one.has_store for one in steps)
             if (given and given.only) or any(
                 not recomputed.issuperset(targets)
-                for targets in backfills
+                for targets in self._backfills_of(letter)
                 if not is_at_store or letter.step in targets
             ):
+                app = name_and_version(topology.app)[0]
                 raise switch_blocked(
                     f"a backfill has read the record of dead letter {letter.id}, of {letter.step}:"
                     " after the switch, its replay could count the record twice",
-                    "first have a worker replay the letters, or drop them",
+                    "first have a worker replay the letters, or drop them. A letter that fails again"
+                    f" still blocks: correct {letter.step} and restart with the live version= before"
+                    " the replay, or give up the records with flowlog dlq drop",
+                    f"flowlog dlq list {app} --step {letter.step}",
                 )
+
+    def _backfills_of(self, letter: Letter) -> list[tuple[str, ...]]:
+        """The targets of each backfill that has read the letter's record."""
+        found = [one.targets for one in self._backfilled if one.includes(letter.origin)]
+        return [*found, letter.input.filled] if letter.input else found
+
+    def _renamed(self, targets: Iterable[str]) -> tuple[str, ...]:
+        return tuple(sorted({self._topics.get(one, one) for one in targets}))
 
     def deferred(self, letters: Iterable[Letter]) -> tuple[DeferredRecord, ...]:
         """The records that the build must leave to a replay, or their results would be lost."""
@@ -123,6 +143,9 @@ class LetterCarrier:
         new = replace(
             old, app=self._topology.app, topic=topic, counted=tuple(sorted(counted)), filled=()
         )
+        if self.is_off(letter):  # This version's commits do not have the backfills.
+            filled = (name for targets in self._backfills_of(letter) for name in targets)
+            new = replace(new, only=self._renamed(old.only), filled=self._renamed(filled))
         if old.obstacle:
             return new
         if counted and letter.origin is None:

@@ -13,14 +13,24 @@ from msgspec import structs
 
 from flowlog.base.text_values import plural
 from flowlog.errors import FlowlogError
+from flowlog.streams.dead_letters import Letter
 from flowlog.streams.refusals import rebuild_command, rebuild_hint
+from flowlog.streams.stored.versions import Versions
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .findings import ChangeFinding
 from .inventory import Inventory, kind_of
-from .planned_parts import PlannedPart, Way, planned_parts
+from .planned_parts import PlannedPart, Way, column_warnings, planned_parts
 from .rebuild_input import InputFacts, history_topics, input_gaps
-from .rebuild_plan import check_handover, refuse, repeated_calls, stores_to_keep, unfit_stores
+from .rebuild_plan import (
+    check_handover,
+    checked_carrier,
+    refuse,
+    repeated_calls,
+    stores_to_keep,
+    unfit_stores,
+)
 from .resync import correction_gaps
 from .start_checks import findings
 from .state_changes import unreadable_history
@@ -86,7 +96,7 @@ def plan_change(
     topology: Topology,
     live: Inventory,
     inputs: InputFacts,
-    open_letters: int = 0,
+    open_letters: Sequence[Letter] = (),
     refusals: Sequence[FlowlogError] = (),
 ) -> ChangePlan:
     """Compare the code with the live version, whether or not the code has a higher `version=`.
@@ -99,8 +109,9 @@ def plan_change(
     found = [*_findings(topology, live), *map(ChangeFinding.of, refusals)]
     route = _route(topology, live, found)
     parts = planned_parts(topology, live, found, route.kept, route.way)
+    blocked = _blocking_letter(topology, live, route, open_letters)
     if is_raised:  # A rebuild has its own checks, and leaves the live version's state alone.
-        route = replace(route, obstacle=route.obstacle or next(iter(refusals), None))
+        route = replace(route, obstacle=route.obstacle or next(iter(refusals), blocked))
         hint = _raised_hint(route, found)
         found = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
         command = found[0].command if found and route.way == "rebuild" else route.command
@@ -110,6 +121,12 @@ def plan_change(
             x for x in found if x.recomputes
         ]
         hint, command = (urgent[0].hint, urgent[0].command) if urgent else ("", route.command)
+        if blocked:
+            message = f"the rebuild would be refused, because {blocked}"
+            found.append(ChangeFinding("", message, "", blocked.hint, blocked.try_command))
+            if command == route.command:
+                hint, command = blocked.hint, blocked.try_command
+    found += column_warnings(topology, live, parts)
     can_start = not is_raised and not any(one.code for one in found)
     filled = {one.name for one in parts if one.action == "fill"}
     from_rows = {node.name for _, node in topology.stores() if node.derived_from}
@@ -120,8 +137,27 @@ def plan_change(
     for topic, reason in sorted(unreadable_history(topology, live.definitions).items()):
         if topic in reads:
             costs.append(f"earlier records of {topic} may fail or be misread: {reason}")
-    costs += _other_costs(topology, live, route, open_letters)
+    costs += _other_costs(topology, live, route, len(open_letters))
     return ChangePlan(parts, found, can_start, hint, command, reads, costs)
+
+
+def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
+    """For the code of a version that a later one has replaced."""
+    (app, version), previous = name_and_version(topology.app), versions.previous
+    hint = (
+        f"to go back to this code, give it version={versions.live + 1}, and ask for the plan again"
+    )
+    command = ""
+    if (
+        previous
+        and previous.until_ms
+        and (previous.version, previous.placement) == (version, topology.placement.number)
+    ):
+        hint = f"version {version} is kept for a rollback, which needs a running worker of version {versions.live}"
+        command = "flowlog app rollback APP"
+    message = f"version {versions.live} of {app} has taken over from version {version}"
+    finding = ChangeFinding("", message, "APP_REPLACED", hint, command)
+    return ChangePlan((), [finding], can_start=False, hint=hint, command=command)
 
 
 def rebuild_parts(topology: Topology, live: Inventory, kept: Collection[str]) -> list[PlannedPart]:
@@ -178,6 +214,17 @@ def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) 
         kept = stores_to_keep(topology, live, tables)
         return ChangeRoute("rebuild", rebuild_command(tables), kept, restarts_first=True)
     return ChangeRoute("rebuild", rebuild_command({*tables, *unfit}), kept)
+
+
+def _blocking_letter(
+    topology: Topology, live: Inventory, route: ChangeRoute, letters: Sequence[Letter]
+) -> FlowlogError | None:
+    if route.way == "rebuild":
+        try:
+            checked_carrier(topology, live, route.kept, letters)
+        except FlowlogError as error:
+            return error
+    return None
 
 
 def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFinding:

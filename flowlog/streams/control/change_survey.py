@@ -8,12 +8,11 @@ from dataclasses import replace
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import cannot_backfill, missed_erasure
-from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import is_backfilled
 from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.topology import Topology
 
-from .change_plan import ChangePlan, plan_change
+from .change_plan import ChangePlan, plan_change, plan_return
 from .changelog_reading import row_messages
 from .history_checks import history_problems
 from .input_checks import input_problems, undeclared_histories
@@ -27,11 +26,11 @@ from .returned_sinks import returned_sinks
 
 
 def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
-    """`topology`: as placed. Raises StateError, APP_REPLACED, for the code of an earlier version."""
+    """`topology`: as placed."""
     name, version = name_and_version(topology.app)
     versions = VersionLog(admin, name, refuses_hidden=True).refresh()
     if version < versions.live:
-        role_of(name, version, versions.settled())
+        return plan_return(topology, versions)
     live = None if version == versions.live else live_inventory(admin, name, versions.live)
     refusals: list[FlowlogError] = []
     # An app that has never run may begin with any version.
@@ -44,7 +43,7 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
     refusals += history_problems(admin, topology, is_live=live.app == topology.app)
     letters = AppLetters(admin, live.app, topology).of_version(live.app)
     inputs = survey_input(admin, topology, resumes=False)
-    plan = plan_change(topology, live, inputs, sum(not x.is_settled for x in letters), refusals)
+    plan = plan_change(topology, live, inputs, [x for x in letters if not x.is_settled], refusals)
     if versions.next == version:
         hint = f"version {version} is held or being built: flowlog app promote switches to it, and a rebuild starts over"
         return replace(plan, hint=hint)

@@ -115,7 +115,8 @@ class BuildFailures:
     def __init__(self, admin: Admin, topology: Topology, versions: Versions) -> None:
         self._admin, self._topology = admin, topology
         live = self._live = application_id(name_and_version(topology.app)[0], versions.live)
-        self._carrier = LetterCarrier(topology, live, versions.kept, versions.missed)
+        positions = admin.positions(live).values()
+        self._carrier = LetterCarrier(topology, live, versions.kept, versions.missed, positions)
         self._store = AppLetters(admin, live, topology)
         self._letters = self._store.of_version(live)
         self._open = [one for one in self._letters if not one.is_settled]
@@ -157,7 +158,7 @@ class BuildFailures:
 
     def refuse_lost_results(self) -> None:
         """Raises StateError if an open letter could not write its results after the switch."""
-        self._carrier.refuse_backfilled(self._open, self._admin.positions(self._live).values())
+        self._carrier.refuse_backfilled(self._open)
         refuse_unsent_commands(self._live, self._carrier.stranded(self._open), "rebuild")
         for one in self._open:
             if one.input and not self._carrier.can_replay(one, self._carried[one.identity]):

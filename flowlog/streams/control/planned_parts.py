@@ -10,7 +10,7 @@ from flowlog.streams.topology.backfill import backfills, is_backfilled
 from flowlog.streams.topology.build_scope import steps_off
 from flowlog.streams.topology.compile import all_steps, in_order
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.definition import define
+from flowlog.streams.topology.definition import define, first_migration
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.topology import Topology
 
@@ -72,6 +72,25 @@ def planned_parts(
         for name in sorted(live.tables - {node.name for _, node in topology.stores()})
         if changelog_topic(live.app, name) in live.partition_counts
     ]
+
+
+def column_warnings(
+    topology: Topology, live: Inventory, parts: Sequence[PlannedPart]
+) -> Iterator[ChangeFinding]:
+    """For the SQL sinks that get their table's rows again with another type. No target is opened."""
+    corrected = {one.name for one in parts if one.action == "correct"}
+    before, now = live.definition.stores, define(topology, {}).stores
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        if not sink.table or sink.name not in corrected or sink.info.kind != "sql":
+            continue
+        old, new = before.get(sink.table.name), now[sink.table.name]
+        if old and new.type and (first_migration(old, new) or old.type_id not in ("", new.type_id)):
+            yield ChangeFinding(
+                sink.name,
+                f"sink {sink.name} cannot start unless its SQL columns fit the new rows of {sink.table.name} ({new.type})",
+                hint="rename, add or retype the columns before this code runs, and stop the workers first"
+                " if their rows would no longer fit; or give the sink a new name= and a new SQL table",
+            )
 
 
 def _stores(

@@ -131,10 +131,8 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
     check_handover(topology, inventory, kept)
     missed = () if options.kind == "rebuild" else versions.missed
     missed += tuple(facts.input.missed(history_topics(topology, kept)))
-    carrier = LetterCarrier(topology, live, kept, missed)
-    carrier.refuse_backfilled(facts.letters, inventory.positions.values())
+    carrier = checked_carrier(topology, inventory, kept, facts.letters, missed)
     stranded = carrier.stranded(facts.letters)
-    refuse_unsent_commands(app, stranded, "rebuild")
     deferred = versions.deferred if options.kind == "promote" else carrier.deferred(facts.letters)
     if len(deferred) > DEFERRED_MAX:
         raise StateError(
@@ -176,6 +174,20 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
         repeated_calls(topology, kept),
         missed,
     )
+
+
+def checked_carrier(
+    topology: Topology,
+    live: Inventory,
+    kept: Collection[str],
+    letters: Sequence[Letter],
+    missed: Collection[MissedRange] = (),
+) -> LetterCarrier:
+    """Raises StateError if one of these open letters must be replayed or dropped before a rebuild."""
+    carrier = LetterCarrier(topology, live.app, kept, missed, live.positions.values())
+    carrier.refuse_backfilled(letters)
+    refuse_unsent_commands(name_and_version(live.app)[0], carrier.stranded(letters), "rebuild")
+    return carrier
 
 
 def _check_new_version(app: str, version: int, versions: Versions) -> None:

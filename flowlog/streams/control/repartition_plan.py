@@ -9,11 +9,12 @@ from math import lcm
 from flowlog.client.groups import GroupMember
 from flowlog.streams.errors import StateError
 from flowlog.streams.partitioner import KeyPartitioner, partition_of
+from flowlog.streams.progress.routed_input import RECENT_KEYS
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import routable_inputs, with_placement
+from flowlog.streams.topology.routing import checks_key_order, routable_inputs, with_placement
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .change_plan import problems
@@ -104,6 +105,25 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
     if not (facts.attempts or plan.is_empty):
         _refuse_unfinished_work(facts)
     return plan
+
+
+def order_warnings(plan: RepartitionPlan) -> Iterator[str]:
+    """Where a key's order will depend on what the producers do. The user confirms these."""
+    topology = plan.topology
+    for source in (one for sub in topology.sub_topologies for one in sub.sources):
+        if source.route and checks_key_order(topology, source):
+            yield (
+                f"if {source.node.topic.name} grows, or has grown, while event times are out of order, a"
+                " record can overtake an older one of its key. A task notices that only for its latest"
+                f" {RECENT_KEYS:,} keys since its start. To keep the order, do not grow that topic"
+            )
+    for one in topology.aggregate_topics():
+        if one.commands in plan.topics:
+            yield (
+                f"a command that is sent to its key's old partition of {one.commands} is forwarded, and"
+                " a newer command can overtake it. To keep the order, stop the senders that do not wait"
+                " for each outcome until this command has ended"
+            )
 
 
 def _topics(topology: Topology, sub_topology: SubTopology) -> Iterator[str]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
+from flowlog.base.text_values import plural
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
@@ -36,6 +37,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .carried_letters import inputs_after_reset
 from .connector_log import note_repeated_results
+from .erasure_log import ErasureLog
 from .inventory import Inventory, kind_of, state_folders, take_inventory
 from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
 from .logs import VersionLog, read_definitions
@@ -59,6 +61,7 @@ class ResetFacts:
     placement: the one that the app has now.
     definitions: its definition log, which the inventory has only with the code.
     has_compacted_streams: compaction may have removed records that a table has counted.
+    erased_count: how many keys the app has forgotten.
     """
 
     inventory: Inventory
@@ -74,6 +77,7 @@ class ResetFacts:
     placement: Placement = field(default_factory=Placement)
     definitions: Sequence[Definition] = ()
     has_compacted_streams: bool = False
+    erased_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +157,7 @@ def survey_reset(
         placement,
         inventory.definitions or (read_definitions(admin, app) if has_sinks else ()),
         any("compact" in admin.topic_settings(one).get("cleanup.policy", "") for one in streams),
+        len({one.key for one in ErasureLog(admin, app).read().requests}),
     )
 
 
@@ -235,6 +240,16 @@ def _refuse_scattered_events(inventory: Inventory, topic: str, old_count: int) -
             hint="move the state first; APP is the app's code",
             try_command=f"flowlog app repartition APP {-(-count // old_count) * old_count}",
         )
+
+
+def erasure_warning(facts: ResetFacts) -> str:
+    """What the user must confirm if the app has forgotten keys; otherwise ""."""
+    if not facts.erased_count or facts.begin.anchor is Anchor.END:
+        return ""
+    return (
+        f"streams without state write the old records of {plural(facts.erased_count, 'forgotten key')}"
+        " to their output topics again"
+    )
 
 
 def connector_notes(plan: ResetPlan, topics: Iterable[str]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Finds the sinks of tables that come back after the app has run without them.
+"""Finds the sinks and output topics of tables that come back after the app has run without them.
 
 Such a sink has missed updates and deletes. Only its target knows which rows it has, so the target must
 be written anew. See docs/decisions/0126-returning-sinks.md.
@@ -7,22 +7,28 @@ be written anew. See docs/decisions/0126-returning-sinks.md.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 
+from flowlog.base.text_values import plural
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
+from .changelog_pair import ChangelogPair
 from .connector_log import ConnectorLog
 from .creating import ids_of
 from .inventory import Inventory
+from .logs import VersionLog, read_definitions
 from .resync import ResyncLog, last_positions
 
 
 def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
     """`live`: the inventory of the live version, with its definitions."""
+    yield from _returned_topics(admin, topology, live)
     for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
         table, topic = sink.table, sink.topic.name
         if (
@@ -48,6 +54,50 @@ def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterato
             " the rows yourself and add --emptied. Or give the sink a new name= and an empty target",
             try_command=f"flowlog sink resync APP {sink.name}",
         )
+
+
+def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
+    """Unlike a sink's target, a topic can be read, so it is refused only for rows that would stay."""
+    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    is_switch = topology.app != live.app
+    for _, table in topology.tables():
+        for topic in sorted(set(output_topics(table)) - of_sinks):
+            if not _has_run_without(live, table, topic) or not _was_output(
+                admin, live, table, topic
+            ):
+                continue
+            # Before a switch, it is unknown which keys the next version's table will have.
+            if count := _count_stale_keys(
+                admin, topic, "" if is_switch else topology.changelog_of(table)
+            ):
+                yield StateError(
+                    f"{live.app} has run without writing {table.name} to {topic}, so that topic has"
+                    f" {plural(count, 'row')} that the table may have deleted since",
+                    code="SINK_RETURNED",
+                    hint="write to a new topic, or delete this one if its readers can start over"
+                    + (
+                        "; or pass --accept-stale-rows"
+                        if is_switch
+                        else "; in both cases give .to() backfill=True"
+                    ),
+                    try_command=f"flowlog topics delete {topic}",
+                )
+
+
+def _was_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> bool:
+    """In the live version, or in the one that is kept for a rollback."""
+    name, definitions = name_and_version(live.app)[0], list(live.definitions)
+    if previous := VersionLog(admin, name).refresh().previous:
+        definitions += read_definitions(admin, application_id(name, previous.version))
+    stores = (one.stores.get(table.name) for one in definitions)
+    return any(one and topic in (one.outputs or ()) for one in stores)
+
+
+def _count_stale_keys(admin: Admin, topic: str, changelog: str) -> int:
+    """How many keys have a row in the topic, and none in the changelog."""
+    with closing(ChangelogPair(admin, topic, changelog)) as rows:
+        rows.read(admin.end_offsets(admin.partitions({topic, changelog} - {""})))
+        return sum(one.new is None for one in rows.differences())
 
 
 def _has_run_without(live: Inventory, table: StoreNode, topic: str) -> bool:

@@ -100,7 +100,7 @@ def _code_warnings(
             effect = (
                 "it will be wrong unless the existing rows give the same results"
                 if node.derived_from
-                else "its existing rows are neither recomputed nor written again"
+                else "its existing rows are those of the earlier code until it is recomputed"
             )
             yield needs_recompute(node.name, f"{node.name} has changed: {effect}")
         elif _has_missed_records(topology, inventory, node):
@@ -111,7 +111,7 @@ def _code_warnings(
             f"{node.name} is new, and lacks the records of {topic} that the app has already read"
         )
         yield needs_recompute(node.name, message, cheaper=_BACKFILL if node.folds else "")
-    yield from _late_sinks(topology, inventory)
+    yield from _late_sinks(topology, inventory, migrated)
 
 
 def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
@@ -145,12 +145,21 @@ def _late_outputs(
             yield ChangeFinding(node.name, message, hint=_BACKFILL)
 
 
-def _late_sinks(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+def _late_sinks(
+    topology: Topology, inventory: Inventory, migrated: Collection[str]
+) -> Iterator[ChangeFinding]:
     """The new sinks of steps and tables, in an app that has already processed records."""
+    written_whole = {
+        node
+        for _, node in topology.tables()
+        if topology.changelog_of(node) not in inventory.partition_counts
+        or (node.name in migrated and output_topics(node))
+    }
     for sink in topology.connectors if inventory.positions else ():
         if (
             sink.kind == "sink"
             and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
+            and sink.table not in written_whole
             and sink.node is not None
             and not backfills(sink.node)
             and sink.topic.name not in inventory.partition_counts
