@@ -32,19 +32,34 @@ class SinkMoved(ConnectorEvent, frozen=True):
     """A resync has the sink go on from `starts`, in a new generation.
 
     forks: a position of an earlier generation beyond these offsets belongs to a lost history.
+    kept: by partition, the generation that the target was in, if it keeps its rows.
     """
 
     sink: str
     generation: int
     starts: dict[int, int]
     forks: dict[int, int]
+    kept: dict[int, int] = {}
 
 
-class SinkReplay(SinkMoved, frozen=True):
+class SinkReplay(SinkMoved, frozen=True, kw_only=True):
     """Reserves a generation for the write that replays these dead letters. No offset moves."""
 
     partition: int
     letters: tuple[str, ...]
+
+
+class RowsInDoubt(ConnectorEvent, frozen=True):
+    """A stream's target may have the rows from `start` to `end`, even if they have open letters.
+
+    generation: the target's at that time.
+    """
+
+    sink: str
+    generation: int
+    partition: int
+    start: int
+    end: int
 
 
 class ResultsRepeated(ConnectorEvent, frozen=True):
@@ -73,7 +88,13 @@ class ConnectorRemoved(ConnectorEvent, frozen=True):
 
 E = TypeVar("E", bound=ConnectorEvent)
 _EVENTS: Any = (
-    SinkMoved | SinkReplay | ResultsRepeated | HistoryEnded | SourceResync | ConnectorRemoved
+    SinkMoved
+    | SinkReplay
+    | RowsInDoubt
+    | ResultsRepeated
+    | HistoryEnded
+    | SourceResync
+    | ConnectorRemoved
 )
 
 

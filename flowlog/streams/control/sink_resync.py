@@ -14,7 +14,8 @@ from typing import Final
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
-from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkWriter
+from flowlog.streams.connectors.postponing import PostponingWriter
+from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkRow, SinkWriter
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.resyncs import Resync
@@ -24,7 +25,7 @@ from flowlog.streams.topology.names import application_id
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
-from .connector_log import ConnectorLog, SinkMoved
+from .connector_log import ConnectorLog, SinkMoved, SinkReplay
 from .creating import ids_of
 from .erasure_log import ErasureLog
 from .forget_plan import is_affected
@@ -142,6 +143,7 @@ def plan_repair(
         1 + max(map(_last_generation, parts)),
         starts,
         {number: one.commit.offset for number, one in now.items() if one.is_fork},
+        {} if starts_over else {number: now[number].commit.generation for number in starts},
     )
     return SinkRepair(
         facts, move, starts_over and facts.can_empty, table.name if table else "", gaps
@@ -198,22 +200,37 @@ def _not_kept(sink: DeclaredSink, reason: str) -> StateError:
 def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence[Resync]:
     """Return the requests that the tasks have yet to carry out. If it fails, plan and apply again."""
     facts, move, requests = plan.facts, plan.move, list[Resync]()
+    log = ConnectorLog(admin, facts.app).read()
+    _refuse_later_replays(log, move)
     if plan.table:  # First, so that an emptied target is filled even if the command dies.
         request_id = f"sink {move.sink} {move.generation} {admin.clock.now_ms()}"
         requests = request_resyncs(
             admin, facts.app, [Resync(plan.table, (move.topic,))], request_id
         )
-    log = ConnectorLog(admin, facts.app)
     log.append(move)  # Workers would take a generation that is not in the log for a lost history.
     positions = {n: position_of(move.generation, offset) for n, offset in move.starts.items()}
     if plan.empties:
         assert isinstance(writer, RepairableWriter)
         writer.start_over(positions)
     elif (stored := writer.stored_offsets()) is not None:
+        if move.starts and not move.kept and isinstance(writer, PostponingWriter):
+            # Discard the postponed rows, because the sink skips any deletes that follow them.
+            writer.retry_postponed(lambda _: SinkRow(None, None, 0, 0, ()))
         for number, position in positions.items():
             writer.write(SinkBatch(number, [], stored.get(number), position))
     log.append(move)  # Each entry makes the workers read the target's positions again.
     return requests
+
+
+def _refuse_later_replays(log: ConnectorLog, move: SinkMoved) -> None:
+    """The move would take the target's position back."""
+    moves = log.moves_of(move.sink, move.topic, move.topic_id)
+    if any(isinstance(one, SinkReplay) and one.generation >= move.generation for one in moves):
+        raise StateError(
+            f"sink {move.sink} has replayed dead letters since the resync was planned",
+            code="CANNOT_RESYNC",
+            hint="run the command again",
+        )
 
 
 def wait_for_repair(

@@ -3,6 +3,16 @@
 import pytest
 
 import flowlog as fl
+from flowlog.streams.control.sink_resync import (
+    apply_repair,
+    open_for_repair,
+    plan_repair,
+    sink_named,
+)
+from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.connectors import sinking
+from flowlog.streams.runtime.connectors.sink_replays import SinkReplays
+from flowlog.streams.topology.names import connector_log_topic, replay_topic
 from tests.streams.simulation import commands
 from tests.streams.simulation.mirror import Mirror
 
@@ -117,3 +127,77 @@ def test_a_sink_without_offsets_gets_each_replayed_row_alone():
         mirror.stop()
         mirror.work(a=4)
         assert sink.rows == [[2], [1], [3], [4]]
+
+
+def test_a_restored_target_does_not_get_the_replayed_row_of_a_forgotten_key(mirror):
+    dumps = {sink: sink.dump() for sink in mirror.sinks.values()}
+    mirror.replay()
+    mirror.run(commands.forget(mirror.app, "b"))
+    mirror.stop()
+    for sink, dump in dumps.items():
+        sink.rows, sink.offsets = dump
+    mirror.work()
+    assert values(mirror) == 3 * [[1, 3]]
+
+
+def test_a_sink_that_has_lost_its_group_leaves_a_row_to_its_letter(mirror):
+    mirror.stop()
+    mirror.refuse()
+    mirror.admin.delete_group("mirror.archive-sink")
+    mirror.sinks["archive"].rows, mirror.sinks["archive"].offsets = [], {}
+    mirror.work()
+    mirror.replay()
+    assert values(mirror) == 3 * [[1, 2, 3]]
+
+
+def test_a_replay_without_an_outcome_is_not_repeated_after_an_accepted_gap(mirror, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(SinkReplays, "_send_outcomes", lambda self: None)
+        mirror.replay("archive")
+        mirror.stop()
+    mirror.admin.delete_group("mirror.archive-sink")
+    mirror.run(commands.resync_sink(mirror.app, "archive", accepts_gap=True))
+    assert mirror.replay() == 3 * ["replayed"]
+    assert values(mirror) == 3 * [[1, 2, 3]]
+
+
+def test_a_streams_letter_is_refused_if_the_cluster_has_lost_its_replay(mirror):
+    mirror.replay("archive")
+    mirror.stop()
+    for topic in connector_log_topic("mirror"), replay_topic("mirror"):
+        mirror.admin.delete_records(mirror.admin.end_offsets(mirror.admin.partitions([topic])))
+    mirror.refuse(7)
+    mirror.work(b=7)
+    for _ in range(2):
+        mirror.replay("archive")
+        assert mirror.sinks["archive"].values == [1, 2, 3, 7]
+        mirror.stop()
+    assert sum("may already have" in one.note for one in mirror.letters()) == 1
+
+
+def test_a_letter_that_arrives_after_its_row_was_written_is_refused(monkeypatch):
+    def delay(*arguments):
+        late.append(arguments)
+        mirror.refuse()
+        raise ConnectionError("the letter is on its way")
+
+    def send_both(sink, bad, output, *rest):
+        set_aside(*late[0][:2], output, *late[0][3:])
+        set_aside(sink, bad, output, *rest)
+
+    late, set_aside = [], sinking.set_aside
+    with Mirror(sinks=["archive"]) as mirror:
+        for value, send in (1, delay), (2, send_both):
+            monkeypatch.setattr(sinking, "set_aside", send)
+            mirror.refuse(value)
+            mirror.work(a=value)
+        assert mirror.replay() == ["refused", "replayed"]
+        assert values(mirror) == [[1, 2]]
+
+
+def test_a_resync_does_not_reuse_the_generation_of_a_replay_since_its_plan(mirror):
+    sink = sink_named(mirror.app.topology(), "copy")
+    with open_for_repair(mirror.admin, sink) as (writer, facts):
+        mirror.replay()
+        with pytest.raises(StateError, match="has replayed dead letters"):
+            apply_repair(mirror.admin, writer, plan_repair(facts, is_emptied=True))

@@ -120,6 +120,7 @@ class PostponedRows:
         if not isinstance(writer, PostponingWriter):
             return
         has_waited = not next(self._wait, False)  # Before the retry, which must see all changes.
+        self._decoder.read_erasures()
         reasons = writer.retry_postponed(self._row_of)
         left = {one for one in reasons if _message_of(one).partition() in self._partitions}
         self._suspects &= left

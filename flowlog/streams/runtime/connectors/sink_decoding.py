@@ -22,6 +22,11 @@ class SinkRowDecoder:
         self._decode_migrated = sink_decoder(sink.table)
         self._guard = sink.table and TableRowGuard(admin, sink, sink.table, topic_id)
 
+    def read_erasures(self) -> None:
+        """Take in the keys that were erased since."""
+        if self._guard:
+            self._guard.read_erasures()
+
     def decode(self, messages: Sequence[Any], base: int) -> tuple[list[SinkRow], Exception | None]:
         """The rows before the first message that cannot be decoded, and that message's error.
 

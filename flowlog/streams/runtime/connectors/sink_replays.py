@@ -20,8 +20,14 @@ from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
 from flowlog.streams.connectors.protocols import BadRowError, SinkRow
-from flowlog.streams.control.connector_log import ConnectorLog, ResultsRepeated, SinkReplay
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.connector_log import (
+    ConnectorLog,
+    ResultsRepeated,
+    RowsInDoubt,
+    SinkReplay,
+)
+from flowlog.streams.control.erased_results import ErasedResults
+from flowlog.streams.control.letters import ERASED, AppLetters
 from flowlog.streams.control.logs import LetterLog
 from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, SinkRecord, State
 from flowlog.streams.on_error import Dlq
@@ -68,6 +74,8 @@ class SinkReplays:
         self._keeps_offsets = self._is_denied = False
         self._ahead = defaultdict[int, dict[int, SinkRecord]](dict)
         """By partition and offset, the records with open letters that the sink reads again."""
+        self._unsent: dict[int, int] = {}
+        """By partition, the offset of a record whose letter a paused worker may still send."""
         self._outcomes: list[Entry] = []
         self._idle_at = 0
         """Up to this offset, the replay log has no request for this run."""
@@ -75,14 +83,19 @@ class SinkReplays:
     def close(self) -> None:
         self._log.close()
 
-    def start(self, *, keeps_offsets: bool) -> None:
+    def start(self, *, keeps_offsets: bool, is_group_new: bool) -> None:
         """Ask again for the replays that a restored target has lost, and find the letters ahead."""
         self._keeps_offsets, commits = keeps_offsets, self._commits
+        self._events.read()  # It must be as new as the target's positions.
         last = {name: one for one in self._reservations() for name in one.letters}
-        lost = {
-            name for name, one in last.items() if one.generation > commits[one.partition].generation
-        }
-        if not lost and all(one.offset >= one.letters_end for one in commits.values()):
+        reached = {number: self._written_generation(number) for number in commits}
+        lost = {name for name, one in last.items() if one.generation > reached[one.partition]}
+        announced = {n: x.letters_end - 1 for n, x in commits.items() if x.offset < x.letters_end}
+        if keeps_offsets and not self._sink.is_table:
+            self._unsent = announced
+            for number, generation in reached.items():
+                self._check_generation(number, generation)
+        if not (lost or announced or (is_group_new and isinstance(self._sink.on_error, Dlq))):
             return
         for letter in self._read_letters():
             if (own := self._request(-1, letter)) is None:
@@ -93,6 +106,46 @@ class SinkReplays:
                 continue
             if not self._has_passed(own):
                 self._ahead[own.message.partition()][own.message.offset()] = own.record
+
+    def letters_end(self, partition: int) -> int:
+        """See `SinkCommit.letters_end`. It includes the letters that `start` has found."""
+        return max(
+            self._commits[partition].letters_end, max(self._ahead[partition], default=-1) + 1
+        )
+
+    def note_written(self, partition: int, messages: Sequence[Any]) -> None:
+        """Call it when the target has taken the rows of these messages."""
+        offset = self._unsent.get(partition)
+        if offset is not None and offset <= messages[-1].offset():
+            del self._unsent[partition]
+            if any(one.offset() == offset for one in messages):
+                self._note_doubt(partition, self._commits[partition].generation, offset, offset + 1)
+
+    def _check_generation(self, partition: int, generation: int) -> None:
+        """If the log lacks the target's generation, a restore of the cluster has lost replays."""
+        moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
+        known = {one.generation for one in moves if partition in one.starts}
+        known |= {one.generation for one in self._reservations() if one.partition == partition}
+        known |= {one.generation for one in self._doubts(partition)}
+        if generation and generation not in known:
+            self._note_doubt(partition, generation, 0, self._commits[partition].offset)
+
+    def _note_doubt(self, partition: int, generation: int, start: int, end: int) -> None:
+        name, of_topic = self._sink.name, (self._topic, self._topic_id)
+        with self._unless_denied():
+            self._events.append(RowsInDoubt(*of_topic, {}, name, generation, partition, start, end))
+
+    def _doubts(self, partition: int) -> list[RowsInDoubt]:
+        found = self._events.find(RowsInDoubt, self._topic, self._topic_id)
+        return [one for one in found if (one.sink, one.partition) == (self._sink.name, partition)]
+
+    def _written_generation(self, partition: int) -> int:
+        """The target's generation, not counting the resyncs that have left its rows as they were."""
+        generation = self._commits[partition].generation
+        for one in reversed(self._events.moves_of(self._sink.name, self._topic, self._topic_id)):
+            if one.generation == generation:
+                generation = one.kept.get(partition, generation)
+        return generation
 
     def _read_letters(self) -> list[Letter]:
         policy = self._sink.on_error
@@ -178,7 +231,12 @@ class SinkReplays:
                     self._answer(one, "dropped", "the table has since changed or deleted this row")
             requests = [x for x in requests if x.message.offset() == last_offsets[x.message.key()]]
         decoder, pairs = SinkRowDecoder(self._admin, self._sink, self._topic_id), []
+        erased = ErasedResults(self._admin, self._sink, self._topic_id)
+        erased.refresh()
         for one in requests:
+            if not erased.without_old([one.message]):
+                self._answer(one, "dropped", ERASED)
+                continue
             rows, error = decoder.decode([one.message], 0)
             if error is None:
                 pairs.append((one, rows[0]))
@@ -192,12 +250,13 @@ class SinkReplays:
 
     def _still_owed(self, part: Partition, requests: list[_Request]) -> list[_Request]:
         """Answer the requests whose rows need not or must not be written, and return the others."""
-        sink, now, owed = self._sink, (part.number, self._commits[part.number].generation), []
+        sink, now, owed = self._sink, (part.number, self._written_generation(part.number)), []
         written = next(
             (x.letters for x in self._reservations() if (x.partition, x.generation) == now), ()
         )
         resets = self._events.find(ResultsRepeated, self._topic, self._topic_id)
         reset_end = max((x.ends.get(part.number, 0) for x in resets if x.is_whole), default=0)
+        doubts = self._doubts(part.number)
         first_offset = self._admin.offset_ranges([part])[part].start
         for one in requests:
             offset = one.message.offset()
@@ -213,6 +272,15 @@ class SinkReplays:
                 note = (
                     "the sink's topic no longer shows whether the row has changed since: run"
                     f" flowlog sink resync FILE.py {sink.name}, and drop this letter"
+                )
+                self._answer(one, "refused", note)
+            elif any(
+                x.start <= offset < x.end and one.record.generation <= x.generation for x in doubts
+            ):
+                note = (
+                    "the target may already have this row, after a restore of the cluster or a"
+                    " worker's pause: if the row is missing, add it yourself or resync the sink."
+                    " Then drop this letter"
                 )
                 self._answer(one, "refused", note)
             else:
@@ -278,7 +346,9 @@ class SinkReplays:
         while True:
             used = [one.generation for one in self._events.moves_of(name, *of_topic)]
             generation = 1 + max([self._commits[partition].generation, *used])
-            entry = SinkReplay(*of_topic, {}, name, generation, {}, {}, partition, letters)
+            entry = SinkReplay(
+                *of_topic, {}, name, generation, {}, {}, partition=partition, letters=letters
+            )
             self._events.append(entry)
             moves = self._events.read().moves_of(name, *of_topic)
             if next((one for one in moves if one.generation == generation), None) == entry:

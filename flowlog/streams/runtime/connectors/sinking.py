@@ -165,11 +165,12 @@ class _SinkFeeder:
 
     def _open_reader(self) -> BoundedReader:
         """Raises ConnectorError if the target does not fit the topic."""
-        sink, problems = self._sink, []
+        sink, problems, is_group_new = self._sink, [], False
         self._events.read()  # Before the survey, so that no later resync goes unnoticed.
         self._move_count = self._resync_count()
         for facts in survey_sink(self._admin, sink, self._writer, self._topic_id, self._partitions):
             start, self._keeps_offsets = start_of(sink, facts), facts.keeps_positions
+            is_group_new |= facts.commit is None or facts.commit.is_placeholder
             if not start.problem:
                 self._commits[facts.number] = start.commit
                 continue
@@ -178,11 +179,13 @@ class _SinkFeeder:
                 # Once the topic has grown, only a claim shows that the target was ahead of it.
                 self._commits[facts.number] = replace(start.commit, claimed=start.commit.offset)
         if not problems:
+            self._replays.start(keeps_offsets=self._keeps_offsets, is_group_new=is_group_new)
+            for number in self._commits:
+                self._update(number, letters_end=self._replays.letters_end(number))
             self._postponed.retry(self._writer, self._apply_on_error)
         self._commit()
         if problems:
             raise _misfit(sink, problems[0])
-        self._replays.start(keeps_offsets=self._keeps_offsets)
         starts = {Partition(self._name, n): one.offset for n, one in self._commits.items()}
         ranges = {part: OffsetRange(offset, NO_END) for part, offset in starts.items()}
         return BoundedReader(self._admin, ranges, patience_s=inf)
@@ -292,6 +295,7 @@ class _SinkFeeder:
                 self._set_aside(partition, messages[0], error)
                 return
         else:
+            self._replays.note_written(partition, messages)
             return
         half = len(rows) // 2
         self._write_rows(partition, rows[:half], messages[:half])

@@ -23,13 +23,15 @@ class TableRowGuard:
         self._admin, self._app, self._table = admin, sink.app, table
         self._known_headers = set(migrated_headers(table))
         self._window_bytes = sink.node.window_bytes if sink.node else 0
-        cuts = ErasureLog(admin, sink.app).read().cuts_in(sink.topic.name, topic_id)
-        self.erased = {
-            key: ends
-            for request, ends in cuts
-            if sink.is_table and (key := _erased_key(table, request))
-        }
+        self._sink, self._topic_id, self._erasures = sink, topic_id, ErasureLog(admin, sink.app)
+        self.erased: dict[bytes, dict[int, int]] = {}
         """By key, the topic's end offsets at its last erasure."""
+        self.read_erasures()
+
+    def read_erasures(self) -> None:
+        for request, ends in self._erasures.read().cuts_in(self._sink.topic.name, self._topic_id):
+            if self._sink.is_table and (key := _erased_key(self._table, request)):
+                self.erased[key] = ends
 
     def is_erased(self, message: Any) -> bool:
         """No delete follows the row of a window that had expired before its key was erased."""
