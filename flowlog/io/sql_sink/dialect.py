@@ -15,6 +15,7 @@ from sqlalchemy.exc import DBAPIError
 from flowlog.io.columns import Column, Layout
 from flowlog.io.error_classes import ErrorClass
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.streams.connectors.postponing import RowConflictError
 from flowlog.streams.connectors.protocols import Diagnosis
 
 Row = Sequence[Any]
@@ -98,6 +99,14 @@ class Found(NamedTuple):
     is_required: bool
 
 
+def key_collision(stored: Row, exact: str) -> RowConflictError:
+    """For a key that only the database finds equal to a stored key. `exact` tells them apart."""
+    return RowConflictError(
+        f"the table's collation takes this key for the key {stored!r} of another row; give"
+        f" the key's columns {exact}"
+    )
+
+
 def look_up(
     connection: Connection,
     target: Target,
@@ -121,6 +130,9 @@ def look_up(
 
 class Dialect(ABC):
     """The methods that take a connection run within its transaction."""
+
+    is_legacy = False
+    """Whether the release 02b56778 has written the target. The writer sets it."""
 
     @abstractmethod
     def column_type(self, column: Column) -> str:

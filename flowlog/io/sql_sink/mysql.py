@@ -14,7 +14,6 @@ from flowlog.io.columns import Column
 from flowlog.io.error_classes import ErrorClass
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.schema.sql import mysql_type
-from flowlog.streams.connectors.postponing import RowConflictError
 from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 
 from .dialect import (
@@ -25,6 +24,7 @@ from .dialect import (
     Row,
     Target,
     UniqueIndex,
+    key_collision,
     listed,
     look_up,
     quoted,
@@ -41,13 +41,14 @@ _NUMBERS: Final[Sequence[tuple[ErrorClass, Sequence[int]]]] = (
     ),  # It has ended.
     ("retry", (1045, 1129, 1130, 1698)),  # The login is refused.
     ("retry", (1021, 1030, 1037, 1038, 1040, 1041, 1114, 1135, 1203, 1206, 1226)),  # No resources.
-    ("retry", (1020, 1180, 1205, 1213, 1305, 1412, 3101)),  # A lock or another transaction.
+    ("retry", (1020, 1180, 1205, 1213, 1305, 1412, 1637, 3100, 3101)),  # Other transactions.
     ("retry", (1317, 1969, 3024)),  # The statement was cancelled.
-    ("retry", (1290, 1792, 1836)),  # The server is read-only, as during a failover.
+    ("retry", (1290, 1792, 1836, 3032, 3989)),  # Read-only or offline, as during a failover.
     ("bad row", (1022, 1048, 1062, 1169, 1586)),  # NULL, or a duplicate.
     ("bad row", (1216, 1217, 1451, 1452, 1761, 1762, 3819, 4025)),  # A foreign key or a check.
     ("bad row", (1264, 1265, 1292, 1365, 1366, 1367, 1406, 1690, 3140, 3157)),  # A bad value.
-    ("bad row", (1267, 1270, 1271, 1300, 3854, 3988)),  # The character set lacks a character.
+    ("bad row", (1267, 1270, 1271, 1300, 1977, 3854, 3988)),  # An unsupported character.
+    ("bad row", (1916, 1918, 3751, 3752, *range(3903, 3908))),  # A cast or an index refuses it.
     ("bad row", (1118, 1153, 1526, 1644)),  # Too large, without a partition, or a trigger's SIGNAL.
 )
 """Any other error stops the sink. Sources: "MySQL Error Reference", and "MariaDB Error Codes"."""
@@ -163,10 +164,7 @@ class MySql(Dialect):
         stored = self._stored_keys(connection, rows)
         for at, key in stored.items():
             if not self._is_same_key(rows[at], key):
-                raise RowConflictError(
-                    f"the table's collation takes this key for the key {key!r} of another row; give"
-                    f" the key's columns the collation {_EXACT_COLLATIONS[self._is_mariadb]}"
-                )
+                raise key_collision(key, f"the collation {_EXACT_COLLATIONS[self._is_mariadb]}")
         change = self._update if has_other_index else self._upsert
         change(session, [rows[at] for at in sorted(stored)])
         self._insert(session, [row for at, row in enumerate(rows) if at not in stored])

@@ -19,6 +19,7 @@ from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 
 from .dialect import LOCK_WAIT_S, Convert, Dialect, Found, Row, Target, UniqueIndex, listed, quoted
 from .postgres_effects import WriteEffects
+from .postgres_keys import LooseKeys
 from .postgres_values import postgres_converter
 
 _NAME_BYTES_MAX: Final = 63
@@ -31,7 +32,7 @@ FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid, {BASE_TYPE}
 WHERE attrelid = to_regclass(%s) AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
 _ATTRIBUTES: Final = """
-SELECT attname, atttypid, atttypmod, attnotnull, atthasdef, attidentity FROM pg_attribute
+SELECT attname, atttypid, atttypmod, attnotnull, atthasdef, attidentity, attcollation FROM pg_attribute
 WHERE attrelid = to_regclass(%s) AND attnum > 0
 """
 """It shows a change of the columns, and is much cheaper to plan than `_COLUMNS`."""
@@ -92,6 +93,7 @@ class Postgres(Dialect):
             return []
         if (attributes := driver.execute(_ATTRIBUTES, [table]).fetchall()) != self._attributes:
             self._found = [Found(*row) for row in driver.execute(_COLUMNS, [table])]
+            self._keys = LooseKeys(driver, self._target, self._found)
             self._attributes = attributes
         return self._found
 
@@ -111,21 +113,22 @@ class Postgres(Dialect):
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         driver, target = _driver(connection), self._target
         table, names, keys = target.quoted, listed(target.names), listed(target.key_names)
-        effects = WriteEffects(driver, target)
+        effects = WriteEffects(driver, target, is_legacy=self.is_legacy)
         insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT * FROM"
         if deleted:
-            staged = self._stage(driver, keys, deleted)
-            done = driver.execute(f"DELETE FROM {table} WHERE ({keys}) IN (SELECT * FROM {staged})")
-            effects.check_deleted(staged, len(deleted) - done.rowcount)
+            doomed = self._keys.rows_with(self._stage(driver, keys, deleted))
+            done = driver.execute(f"DELETE FROM {doomed}")
+            effects.check_deleted(doomed, len(deleted), done.rowcount)
         if rows and target.is_keyed:
             staged = self._stage(driver, names, rows)
             done = driver.execute(f"{insert} {staged} {target.on_conflict}")
-            effects.check_upserted(staged, len(rows) - done.rowcount)
+            self._keys.check_upserted(driver, staged)
+            effects.check_upserted(staged, len(rows), done.rowcount)
         elif rows and effects.has_row_security:  # COPY is refused there.
             done = driver.execute(f"{insert} {self._stage(driver, names, rows)}")
-            effects.check_appended(len(rows) - done.rowcount)
+            effects.check_appended(len(rows), done.rowcount)
         elif rows:
-            effects.check_appended(len(rows) - _copy(driver, f"{table} ({names})", rows))
+            effects.check_appended(len(rows), _copy(driver, f"{table} ({names})", rows))
 
     def check_constraints_at_once(self, connection: sa.Connection) -> None:
         _driver(connection).execute("SET CONSTRAINTS ALL IMMEDIATE")

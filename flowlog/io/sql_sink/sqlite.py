@@ -22,9 +22,20 @@ from flowlog.io.error_classes import ErrorClass
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.schema.model import Kind
 from flowlog.schema.sql import sqlite_type
-from flowlog.streams.connectors.protocols import BadRowError, ConnectorError
+from flowlog.streams.connectors.protocols import ConnectorError
 
-from .dialect import Convert, Dialect, Found, Row, Target, UniqueIndex, listed, quoted
+from .dialect import (
+    Convert,
+    Dialect,
+    Found,
+    Row,
+    Target,
+    UniqueIndex,
+    key_collision,
+    listed,
+    quoted,
+)
+from .skipped_changes import SkippedChanges
 
 log: Final = logging.getLogger("flowlog.io")
 
@@ -69,6 +80,10 @@ _CONFLICTS: Final = sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_
 _UNIQUE_INDEXES: Final = """
 SELECT name, partial, sql FROM pragma_index_list(?) LEFT JOIN sqlite_master USING (name)
 WHERE "unique" AND origin <> 'pk'
+"""
+_COLLATIONS: Final = """
+SELECT list.name, part.name, upper(coll) FROM pragma_index_list(?) list, pragma_index_xinfo(list.name) part
+WHERE "unique" AND NOT partial AND part.key
 """
 _TRIGGERS: Final = """
 SELECT 1 FROM sqlite_master t JOIN sqlite_master owner ON owner.name = t.tbl_name COLLATE NOCASE
@@ -118,6 +133,9 @@ class Sqlite(Dialect):
 
     def __init__(self, target: Target) -> None:
         self._target = target
+        self._exact_match = " AND ".join(
+            f"{quoted(x)} = ? COLLATE BINARY" for x in target.key_names
+        )
 
     def column_type(self, column: Column) -> str:
         return sqlite_type(column.type)
@@ -192,18 +210,31 @@ class Sqlite(Dialect):
         assert driver is not None
         # Only a trigger can skip a row. The triggers of a view report no rows at all.
         may_skip = driver.execute(_TRIGGERS, (target.name,)).fetchall()
+        loose_matches = self._loose_matches(driver) if target.is_keyed else []
+        if loose_matches:
+            deleted = [key for key in deleted if not self._twin_of(driver, key, loose_matches)]
         if deleted:
-            matches = " AND ".join(f"{quoted(name)} = ?" for name in target.key_names)
-            driver.executemany(f"DELETE FROM {target.quoted} WHERE {matches}", deleted)
-            if may_skip and any(self._has_row(driver, key) for key in deleted):
-                raise BadRowError(f"a trigger of table {target.quoted} has skipped the delete")
+            matches = loose_matches[0] if loose_matches else self._exact_match
+            counts = _run(driver, f"DELETE FROM {target.quoted} WHERE {matches}", deleted)
+            query = f"SELECT 1 FROM {target.quoted} WHERE {matches}"
+            left = (
+                sum(len(driver.execute(query, key).fetchall()) for key in deleted)
+                if may_skip
+                else 0
+            )
+            SkippedChanges(left, *counts).check(target.quoted, "delete", is_legacy=self.is_legacy)
         # OR ABORT overrides a table's own ON CONFLICT IGNORE, which would drop rows.
         insert = f"INSERT OR ABORT INTO {target.quoted} ({listed(target.names)})"
         insert += f" VALUES ({', '.join('?' * len(target.names))})"
         statement = f"{insert} {target.on_conflict}" if target.is_keyed else insert
-        is_short = driver.executemany(statement, rows).rowcount < len(rows) and may_skip
-        if is_short and not all(target.is_keyed and self._has_row(driver, row) for row in rows):
-            raise BadRowError(f"a trigger of table {target.quoted} has skipped the row")
+        counts = _run(driver, statement, rows)
+        for row in rows if loose_matches else ():
+            if twin := self._twin_of(driver, row[: target.layout.key_count], loose_matches):
+                raise key_collision(twin, "the collation BINARY")
+        if may_skip and (left := len(rows) - counts[0]):
+            if target.is_keyed:
+                left = min(left, sum(not self._has_row(driver, row) for row in rows))
+            SkippedChanges(left, *counts).check(target.quoted, "row", is_legacy=self.is_legacy)
 
     def class_of(self, error: BaseException) -> ErrorClass | None:
         if isinstance(error, OverflowError | UnicodeEncodeError):
@@ -220,8 +251,32 @@ class Sqlite(Dialect):
         path = Path(connection.exec_driver_sql("PRAGMA database_list").all()[0][2])
         return right == "SELECT" or (os.access(path, os.W_OK) and os.access(path.parent, os.W_OK))
 
+    def _loose_matches(self, driver: sqlite3.Connection) -> list[str]:
+        """A condition for each index of the key in which different texts may be equal."""
+        names, indexes = self._target.key_names, dict[str, dict[str, str]]()
+        for index, name, collation in driver.execute(_COLLATIONS, (self._target.name,)):
+            indexes.setdefault(index, {})[name] = collation
+        return [
+            " AND ".join(f"{quoted(name)} = ? COLLATE {quoted(one[name])}" for name in names)
+            for one in indexes.values()
+            if one.keys() == set(names) and set(one.values()) != {"BINARY"}
+        ]
+
+    def _twin_of(self, driver: sqlite3.Connection, key: Row, matches: list[str]) -> Row | None:
+        """The stored key that differs from this key, although an index finds them equal."""
+        query = f"SELECT {listed(self._target.key_names)} FROM {self._target.quoted}"
+        query += f" WHERE ({' OR '.join(matches)}) AND NOT ({self._exact_match})"
+        return next(iter(driver.execute(query, [*key] * (len(matches) + 1)).fetchall()), None)
+
     def _has_row(self, driver: sqlite3.Connection, start: Row) -> bool:
         """Whether a row has these values in its first columns."""
         same = " AND ".join(f"{quoted(name)} IS ?" for name in self._target.names[: len(start)])
         query = f"SELECT 1 FROM {self._target.quoted} WHERE {same}"
         return bool(driver.execute(query, start).fetchall())
+
+
+def _run(driver: sqlite3.Connection, statement: str, rows: Sequence[Row]) -> tuple[int, int]:
+    """Return how many rows the statement has changed, and how many its triggers have."""
+    before = driver.total_changes
+    count = driver.executemany(statement, rows).rowcount
+    return count, driver.total_changes - before - count

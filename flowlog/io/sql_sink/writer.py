@@ -78,7 +78,6 @@ class SqlWriter:
         self._key_owners = (
             StoredOwners(connection, dialect, target, sink_id) if checks_keys else None
         )
-        self._is_legacy = False
         self._found: Sequence[Found] | None = None
         self._converters: list[tuple[int, Convert]] = []
         """For the columns in `_found`, by place in a row."""
@@ -92,12 +91,12 @@ class SqlWriter:
             is_new = not (has_table or (has_offsets_table and offsets.read()))
             if may_be_gone and not (is_new or has_table):
                 return
-            self._is_legacy = not is_new and has_offsets_table and offsets.is_legacy()
+            self._dialect.is_legacy = not is_new and has_offsets_table and offsets.is_legacy()
             # The checks come before any change, because MySQL cannot roll back DDL.
             added = [] if is_new else self._check_table()
             if not has_offsets_table:
                 offsets.table.create(connection)
-            if not self._is_legacy:
+            if not self._dialect.is_legacy:
                 offsets.mark(FORMAT_MARK)
             if self._key_owners:
                 self._key_owners.prepare(is_new_target=is_new)
@@ -181,10 +180,11 @@ class SqlWriter:
                 offsets, tuple_of = self._offsets.read(), self._target.layout.tuple_of
                 for one in entries:
                     try:
+                        if (row := row_of(one.record)).value is None:
+                            continue
                         if offsets.get(one.partition) != one.next_offset:
                             raise BadRowError("the row was postponed, and may be out of date")
-                        if (row := row_of(one.record)).value is not None:
-                            [rows[one.record]] = self._converted([tuple_of(row)])
+                        [rows[one.record]] = self._converted([tuple_of(row)])
                     except BadRowError as error:
                         left[one.record] = str(error)
                 records, refused = list(rows), self._write_what_fits(list(rows.values()))
@@ -244,7 +244,7 @@ class SqlWriter:
         self._found = dialect.columns(self._connection)
         added = columns_to_add(target, self._found)
         self._converters = converters_for(
-            target, dialect, self._found, is_legacy=self._is_legacy, added=added
+            target, dialect, self._found, is_legacy=self._dialect.is_legacy, added=added
         )
         check_key(target, dialect.unique_indexes(self._connection))
         return added
@@ -263,7 +263,7 @@ class SqlWriter:
         found = self._dialect.columns(self._connection)
         if found != self._found:
             self._converters = converters_for(
-                self._target, self._dialect, found, is_legacy=self._is_legacy
+                self._target, self._dialect, found, is_legacy=self._dialect.is_legacy
             )
             self._found = found
 

@@ -73,6 +73,64 @@ def test_a_change_that_a_trigger_skips_is_a_bad_row(db):
     assert db.sql("SELECT * FROM t") == [("a", 1)]
 
 
+@pytest.mark.parametrize("db", ["lite", pytest.param("pg", marks=servers)], indirect=True)
+def test_a_trigger_may_route_rows_and_mark_them_as_deleted(db):
+    db.sql(TABLE)
+    db.sql("CREATE TABLE other (value bigint)")
+    db.sql("INSERT INTO t VALUES ('a', 1), ('b', 2)")
+    mark = "UPDATE t SET value = 0 WHERE key = old.key"
+    route = "INSERT INTO other SELECT new.value WHERE new.value > 0"
+    if db.url.startswith("sqlite"):
+        db.sql(f"CREATE TRIGGER i BEFORE INSERT ON t BEGIN {route}; SELECT RAISE(IGNORE); END")
+        db.sql(f"CREATE TRIGGER d BEFORE DELETE ON t BEGIN {mark}; SELECT RAISE(IGNORE); END")
+    else:
+        add_trigger(db, f"{mark}; {route}; RETURN NULL")
+    with opened(db) as table, opened(db, is_table=False) as stream:
+        write(table, ("a", None), ("b", None), ("absent", None), ("c", 3))
+        write(stream, ("d", 4), ("e", 5))
+        with pytest.raises(fl.io.BadRowError, match="has skipped"):
+            write(table, ("a", None), ("f", 6), ("g", -1))
+    db.sql("DELETE FROM flowlog_offsets WHERE partition = -1")  # As 02b56778 leaves it.
+    with opened(db) as table:
+        write(table, ("f", 6), ("g", -1))
+    assert db.sql("SELECT value FROM t") == [(0,), (0,)]
+    assert db.sql("SELECT * FROM other ORDER BY 1") == [(3,), (4,), (5,), (6,)]
+
+
+def test_an_audit_of_other_rows_does_not_hide_a_skipped_row(lite):
+    lite.sql(TABLE)
+    lite.sql("CREATE TABLE audit (key text)")
+    lite.sql("CREATE TRIGGER a AFTER INSERT ON t BEGIN INSERT INTO audit VALUES (new.key); END")
+    lite.sql("CREATE TRIGGER i BEFORE INSERT ON t WHEN new.value BEGIN SELECT RAISE(IGNORE); END")
+    with opened(lite) as writer, pytest.raises(fl.io.BadRowError, match="has skipped"):
+        write(writer, ("a", 0), ("b", 1))
+
+
+@servers
+def test_a_policy_that_may_hide_a_deleted_row_is_warned_of(pg, caplog):
+    user = restricted(pg, "INSERT", "UPDATE", "DELETE")
+    pg.sql("CREATE POLICY few ON t FOR SELECT USING (value > 0); INSERT INTO t VALUES ('a', 0)")
+    assert "may hide rows" in problems(user)
+    with opened(user) as writer:
+        write(writer, ("a", None))
+    assert "may hide rows" in caplog.text
+
+
+@servers
+def test_a_user_who_may_create_no_table_writes_and_resyncs(pg):
+    with opened(pg, table="other"):
+        pg.sql(
+            "CREATE TABLE t (key numeric PRIMARY KEY, value bigint); CREATE ROLE plain;"
+            " GRANT SELECT, INSERT, UPDATE ON t, flowlog_offsets TO plain;"
+            " GRANT DELETE ON t TO plain; REVOKE CREATE ON SCHEMA public FROM PUBLIC"
+        )
+    with opened(Database(f"{pg.url}?options=-crole%3Dplain", None), key_type=Decimal) as writer:
+        write(writer, (Decimal(1), 1))
+        writer.start_over({0: 7})
+        write(writer, (Decimal(2), 2), (Decimal(3), None))
+    assert pg.sql("SELECT * FROM t") == [(2, 2)]
+
+
 @servers
 @pytest.mark.parametrize("is_table", [True, False])
 def test_a_trigger_may_move_rows_to_a_child_table(pg, is_table):

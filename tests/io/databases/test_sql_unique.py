@@ -8,10 +8,13 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.connectors.postponing import RowConflictError
+from flowlog.streams.control.connector_removal import apply_removal, survey_removal
 from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.runtime.connectors.sinking import _SinkFeeder
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.databases.database import Database
 from tests.io.databases.sinking import batch, opened
+from tests.streams.simulation import commands
 
 servers, slow = pytest.mark.servers, pytest.mark.slow
 TABLE = "CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE NOT NULL, note text)"
@@ -116,6 +119,34 @@ def test_a_user_who_may_not_postpone_rows_still_writes(pg, caplog, has_table):
     assert "flowlog_postponed" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("db", "key", "index", "twin"),
+    [
+        ("lite", "text COLLATE NOCASE", "key", "A"),
+        ("lite", "text", "key COLLATE RTRIM", "a "),
+        pytest.param("pg", "citext", "key", "A", marks=servers),
+        pytest.param("pg", "text COLLATE loose", "key", "A", marks=servers),
+        pytest.param("pg", "text", "key COLLATE loose", "A", marks=servers),
+    ],
+    indirect=["db"],
+)
+def test_keys_that_only_the_target_finds_equal_do_not_share_a_row(db, key, index, twin):
+    if key == "citext":
+        db.sql("CREATE EXTENSION citext")
+    elif "loose" in key + index:
+        options = "provider = icu, locale = 'und-u-ks-level2', deterministic = false"
+        db.sql(f"CREATE COLLATION loose ({options})")
+    db.sql(f"CREATE TABLE t (key {key}, value text)")
+    db.sql(f"CREATE UNIQUE INDEX i ON t ({index})")
+    with opened(db, str) as writer:
+        send(writer, ("a", "w"))
+        send(writer, ("a", "x"))
+        assert send(writer, (twin, "y")) == {twin: "y"}
+        assert (send(writer, (twin, None)), rows_of(db)) == ({}, {"a": "x"})
+        send(writer, (twin, "z"))
+        assert (send(writer, ("a", None)), rows_of(db)) == ({}, {twin: "z"})
+
+
 def users_app(db):
     db.sql(TABLE)
     app = fl.App("users", partitions=3, on_error=fl.dlq())
@@ -173,3 +204,47 @@ def test_caught_up_waits_for_postponed_rows(lite, tmp_path, monkeypatch, caplog)
         client.send(emails, "0@example.com", key="twin")
         client.caught_up()
         assert "the row with the key (new1) has the same (value)" in caplog.text
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("event", ["forget", "reset", "resync", "shared resync", "remove"])
+def test_a_postponed_row_does_not_outlive_its_key(lite, monkeypatch, event):
+    def work(**rows):
+        for key, value in rows.items():
+            simulation.write("emails", (key.encode(), value and value.encode(), 1, None, None))
+        simulation.start_workers(1)
+        simulation.run_for(8)
+
+    def run(command):
+        simulation.finish(simulation.command(command))
+
+    monkeypatch.setattr("flowlog.streams.runtime.connectors.postponed_rows.GRACE_S", 600)
+    app, _ = users_app(lite)
+    with closing(WorkerSimulation(app, 0, runs_connectors=True)) as simulation:
+        work(a="x")
+        work(twin="x")
+        assert lite.sql("SELECT count(*) FROM flowlog_postponed") == [(1,)]
+        with monkeypatch.context() as patch:  # The sink does not get to the delete.
+            patch.setattr(_SinkFeeder, "_take", lambda *_: None)
+            if event == "forget":
+                run(commands.forget(app, "twin"))
+                work()
+                assert lite.sql("SELECT * FROM flowlog_postponed") == []
+            work(twin=None, a="y")
+            simulation.stop_workers()
+            simulation.run_for(20)
+        if event == "reset":
+            run(commands.reset(app))
+        elif event == "remove":
+            admin = simulation.admin
+            apply_removal(admin, survey_removal(admin, app.topology().connectors[0]))
+            assert lite.sql("SELECT * FROM flowlog_postponed") == []
+        elif event == "shared resync":
+            with opened(lite, str, sink="other") as writer:
+                send(writer, ("a", None), ("other", "z"))
+        if event not in ("forget", "reset"):
+            run(commands.resync_sink(app, "copy", is_emptied=event == "shared resync"))
+        work()
+        simulation.settle()
+    assert lite.sql("SELECT key, value FROM t WHERE key <> 'other'") == [("a", "y")]
+    assert lite.sql("SELECT * FROM flowlog_postponed") == []
