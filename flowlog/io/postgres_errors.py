@@ -14,6 +14,7 @@ from .error_classes import ErrorClass
 
 _CLASSES: Final[Mapping[str, ErrorClass]] = {
     "08": "retry",  # The connection failed.
+    "20": "bad row",  # A CASE in a trigger has no branch for the row.
     "21": "bad row",  # One statement has a key twice.
     "22": "bad row",  # A value does not fit its type.
     "23": "bad row",  # A constraint is violated.
@@ -31,6 +32,7 @@ _CLASSES: Final[Mapping[str, ErrorClass]] = {
     "57": "retry",  # The statement was cancelled, or the server is starting or stopping.
     "58": "retry",  # An I/O error.
     "58P01": "stop",  # A file is gone, such as a segment of the log or a plugin.
+    "58P03": "stop",  # The name of a file is too long.
     "72": "retry",  # The snapshot is too old.
     "HV": "retry",  # The server behind a foreign table failed.
     "P0": "bad row",  # A trigger has raised an exception.

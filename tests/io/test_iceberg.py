@@ -5,6 +5,7 @@ import random
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from decimal import Decimal
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -18,6 +19,7 @@ from flowlog.errors import ConfigError
 from flowlog.io.iceberg_sink.catalog import Connection
 from flowlog.io.iceberg_sink.errors import hint_if_lasting
 from tests.io.lake import LATEST, NOTHING, Everything, batch_of, numbers, run_of
+from tests.servers.postgres import PostgresServer
 from tests.servers.s3 import BUCKET, S3Server
 
 
@@ -291,6 +293,27 @@ def test_rows_are_replaced_in_a_table_with_computed_partitions(lake, column, tra
 )
 def test_only_errors_that_last_stop_the_worker(error, stops):
     assert (hint_if_lasting(error) is not None) == stops
+
+
+@pytest.mark.servers
+def test_a_postgres_catalog_that_refuses_the_user_stops_the_worker(lake):
+    def check(password, database, error, text):
+        uri = f"postgresql+psycopg://ann:{password}@127.0.0.1:{server.port}/{database}"
+        lake.properties["uri"] = uri
+        with pytest.raises(error, match=text), lake.sink().open(run_of()):
+            pass
+
+    with PostgresServer({"fsync": "off"}) as server:
+        server.sql("CREATE USER ann PASSWORD 'right'")
+        SqlCatalog("lake", uri=server.url.replace(":", "+psycopg:", 1)).close()
+        rules = Path(server.sql("SHOW hba_file")[0])
+        rules.write_text(f"host all ann 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
+        server.stop()
+        check("right", "postgres", ConnectionError, "OperationalError")
+        server.start()
+        check("wrong", "postgres", fl.io.ConnectorError, "authentication failed")
+        check("right", "absent", fl.io.ConnectorError, "does not exist")
+        check("right", "postgres", fl.io.ConnectorError, "permission denied")
 
 
 @pytest.mark.parametrize("name", ["uri", "warehouse"])

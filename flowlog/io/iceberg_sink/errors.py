@@ -33,6 +33,13 @@ _BY_CLASS: Final[dict[type[Exception], str]] = {
 }
 _OAUTH: Final = re.compile(r"invalid_|unauthorized_client|unsupported_grant_type")
 _SQLITE: Final = ("SQLITE_CANTOPEN", "SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_READONLY")
+_REFUSED_LOGIN: Final = re.compile(
+    r"password authentication failed|no password supplied|pg_hba\.conf"
+    r'|FATAL: +(role|database) ".*" does not exist|permission denied for database'
+    r"|Access denied for user|Unknown database"
+)
+"""The texts of PostgreSQL and MySQL. libpq gives no code for a failed login."""
+_INSUFFICIENT_PRIVILEGE: Final = "42501"
 _S3_CODE: Final = re.compile(r"(?:AWS Error |ExceptionName: |An error occurred \()([\w.]+)")
 """pyarrow has the code only in its text, as NO_SUCH_BUCKET or, if it does not know it, as sent."""
 _S3_HINTS: Final = {code.lower(): hint for code, hint in S3_HINTS.items()}
@@ -49,4 +56,9 @@ def hint_if_lasting(error: Exception) -> str | None:
         return _LOGIN if _OAUTH.match(str(error)) else None
     if getattr(error.__cause__, "sqlite_errorname", "").startswith(_SQLITE):
         return "check the file that the catalog's uri names"
+    if cause := getattr(error, "orig", None):  # SQLAlchemy has wrapped the error of a driver.
+        if _REFUSED_LOGIN.search(str(cause)):
+            return "check the user, the password and the database in the catalog's uri"
+        if getattr(cause, "sqlstate", getattr(cause, "pgcode", None)) == _INSUFFICIENT_PRIVILEGE:
+            return "let this user read and change the catalog's tables"
     return next((hint for kind, hint in _BY_CLASS.items() if isinstance(error, kind)), None)
