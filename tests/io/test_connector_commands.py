@@ -1,23 +1,29 @@
 """Large dead letters, and the commands for connectors, on a broker."""
 
 import json
+import runpy
 import subprocess
 import sys
 import threading
 
+import httpx
 import pytest
 
 import flowlog as fl
-from flowlog.cli.apps import load_app
+from flowlog.base.ports import free_ports
 from flowlog.cli.doctor.connectors import diagnose_connectors
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.console.mount import serving
 from flowlog.streams.control.creating import create
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
+from flowlog.testing.broker_process import BrokerProcess
+from tests.console.api import Api
 from tests.e2e.waiting import wait_until
+from tests.io.test_operating import LOGIN, answer, with_login
 from tests.io.test_repair import Database, OwnSink
 
 PROGRAM = """
@@ -50,7 +56,21 @@ def picky(text: str) -> None:
 
 
 @pytest.mark.thorough
-def test_large_rows_get_letters_and_the_commands_replay_resync_and_remove(tmp_path):
+def test_the_commands_need_only_the_rights_of_grant_app(tmp_path):
+    port, login_port = free_ports(2)
+    (file := tmp_path / "cared.py").write_text(PROGRAM)
+    with BrokerProcess(tmp_path / "broker", with_login(port, login_port)):
+        answer(f"127.0.0.1:{port}", "acl", "grant-app", str(file), "-u", "shop")
+        check_letters_and_commands(tmp_path, ClientSettings(f"127.0.0.1:{login_port}", LOGIN))
+
+
+@pytest.mark.slow
+def test_the_commands_work_on_each_broker(tmp_path, each_broker):
+    check_letters_and_commands(tmp_path, ClientSettings(each_broker.bootstrap))
+
+
+def check_letters_and_commands(tmp_path, settings):
+    """Large rows get letters, and the commands replay, resync and remove."""
     target, file, long = Database(tmp_path), tmp_path / "cared.py", "x" * 50_000
     file.write_text(PROGRAM)
     (tmp_path / "notes").write_text(json.dumps({"a": "1", "long": long, "huge": "x" * 1_300_000}))
@@ -59,45 +79,68 @@ def test_large_rows_get_letters_and_the_commands_replay_resync_and_remove(tmp_pa
         "CREATE TRIGGER picky BEFORE INSERT ON out WHEN new.key = 'long'"
         " BEGIN SELECT RAISE(ABORT, 'too long'); END"
     )
-    app = load_app(str(file))
+    program = runpy.run_path(str(file))
+    app = program["app"]
 
     def flowlog(*words, code=0):
-        command = [sys.executable, "-m", "flowlog", "-b", broker.bootstrap, "-o", "json", *words]
+        login = [f"-X{name}={value}" for name, value in settings.properties.items()]
+        command = [
+            sys.executable,
+            "-m",
+            "flowlog",
+            "-b",
+            settings.bootstrap,
+            *login,
+            "-o",
+            "json",
+            *words,
+        ]
         done = subprocess.run(command, capture_output=True, text=True, input="")
         assert done.returncode == code, done.stderr
         return json.loads(done.stdout)
 
-    with fl.Broker() as broker:
-        admin = admin_of(Cluster(ClientSettings(bootstrap=broker.bootstrap)))
-        create(admin, "cared-dlq", 1, {"max.message.bytes": "10000"})
-        with app.running(broker.bootstrap, state_dir=str(tmp_path), http=None) as client:
-            client.send(app.topics["texts"], long, key="k" * 20_000)
-            store = AppLetters(admin, "cared", None)
-            wait_until(lambda: len(store.read()) == 3, what="three letters", deadline_s=120)
-            letters = {one.step: one for one in store.read()}
-            assert [one.value for one in letters.values()] == 3 * [None]
-            assert "key 'huge'" in letters["notes"].error
-            assert letters["picky"].origin == ("texts", 0, 0)
-            assert "too large" in letters["picky"].obstacle
+    admin = admin_of(Cluster(settings))
+    create(admin, "cared-dlq", 1, {"max.message.bytes": "10000"})
+    with app.running(
+        settings.bootstrap, settings=settings.properties, state_dir=str(tmp_path), http=None
+    ) as client:
+        client.send(app.topics["texts"], long, key="k" * 20_000)
+        store = AppLetters(admin, "cared", None)
+        wait_until(lambda: len(store.read()) == 3, what="three letters", deadline_s=120)
+        letters = {one.step: one for one in store.read()}
+        assert [one.value for one in letters.values()] == 3 * [None]
+        assert "key 'huge'" in letters["notes"].error
+        assert letters["picky"].origin == ("texts", 0, 0)
+        assert "too large" in letters["picky"].obstacle
 
-            target.run("DROP TRIGGER picky")
-            [outcome] = flowlog("dlq", "replay", "cared", "--step", "out", "--wait", "120", "-y")
-            assert outcome["state"] == "replayed"
-            client.caught_up()
-            assert target.values() == ["1", long]
+        with (
+            serving(settings, "127.0.0.1:0", mode="auto") as url,
+            httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+        ):
+            Api(http).get_when(lambda page: page["letters"], "letters", app="cared")
+            Api(http).post("letters/replay", execute=True, app="cared", ids=[letters["out"].id])
+        assert "it failed again" in store.outcomes([letters["out"]], 120)[0].note
 
-            (tmp_path / "notes").write_text(json.dumps({"b": "2"}))
-            plan = flowlog("source", "resync", file, "notes", "-y")
-            assert [row["action"] for row in plan] == ["write", "delete"]
-            wait_until(lambda: target.values() == ["2"], what="the new snapshot", deadline_s=120)
+        target.run("DROP TRIGGER picky")
+        [outcome] = flowlog("dlq", "replay", "cared", "--step", "out", "--wait", "120", "-y")
+        assert outcome["state"] == "replayed"
+        client.caught_up()
+        assert target.values() == ["1", long]
 
-        groups = [one.group for one in app.topology().connectors]
-        wait_until(lambda: not any(map(admin.members, groups)), what="empty groups")
-        assert flowlog("source", "remove", file, "notes", "-y")[0]["what"] == "the slot"
-        flowlog("sink", "remove", file, "out", "-y")
-        assert not (tmp_path / "slot").exists()
-        assert (target.values(), list(admin.commits("cared.out-sink"))) == (["2"], [])
-        assert "source notes: it was removed" in json.dumps(flowlog("doctor", file, code=6))
+        (tmp_path / "notes").write_text(json.dumps({"b": "2"}))
+        plan = flowlog("source", "resync", file, "notes", "-y")
+        assert [row["action"] for row in plan] == ["write", "delete"]
+        wait_until(lambda: target.values() == ["2"], what="the new snapshot", deadline_s=120)
+        with client.changes(program["notes"], snapshot=True, timeout=120) as changes:
+            assert ("b", "2") in changes
+
+    groups = [one.group for one in app.topology().connectors]
+    wait_until(lambda: not any(map(admin.members, groups)), what="empty groups")
+    assert flowlog("source", "remove", file, "notes", "-y")[0]["what"] == "the slot"
+    flowlog("sink", "remove", file, "out", "-y")
+    assert not (tmp_path / "slot").exists()
+    assert (target.values(), list(admin.commits("cared.out-sink"))) == (["2"], [])
+    assert "source notes: it was removed" in json.dumps(flowlog("doctor", file, code=6))
 
 
 def findings_of(diagnose, limit_s):

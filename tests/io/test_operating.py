@@ -17,6 +17,12 @@ from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
+LOGIN = {
+    "security.protocol": "sasl_plaintext",
+    "sasl.mechanism": "PLAIN",
+    "sasl.username": "shop",
+    "sasl.password": "secret",
+}
 CODE = """
 import time
 from collections.abc import Iterator
@@ -133,9 +139,9 @@ def test_the_tools_show_an_app_of_connectors_alone_that_runs_in_two_processes(tm
         shop.wait_for(*range(1, 41))
 
 
-def test_grant_app_is_enough_for_connectors_and_they_go_on_after_a_rebuild(tmp_path):
-    shop, (port, login_port) = Shop(tmp_path, STEP), free_ports(2)
-    properties = {
+def with_login(port, login_port):
+    """A broker's properties. Only the clients of the second port need ACLs."""
+    return {
         **GUARDED,
         "listeners": f"PLAINTEXT://127.0.0.1:{port},LOGIN://127.0.0.1:{login_port}",
         "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
@@ -143,8 +149,12 @@ def test_grant_app_is_enough_for_connectors_and_they_go_on_after_a_rebuild(tmp_p
         "listener.name.login.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain"
         '.PlainLoginModule required user_shop="secret";',
     }
-    login = ["-X", "security.protocol=sasl_plaintext", "-X", "sasl.mechanism=PLAIN"]
-    login += ["-X", "sasl.username=shop", "-X", "sasl.password=secret"]
+
+
+def test_grant_app_is_enough_for_connectors_and_they_go_on_after_a_rebuild(tmp_path):
+    shop, (port, login_port) = Shop(tmp_path, STEP), free_ports(2)
+    properties = with_login(port, login_port)
+    login = [f"-X{name}={value}" for name, value in LOGIN.items()]
 
     def start(stack, *arguments):
         own = "--state-dir", str(tmp_path / "state"), "--http", "127.0.0.1:0"
