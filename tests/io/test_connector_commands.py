@@ -131,7 +131,7 @@ def check_letters_and_commands(tmp_path, settings):
         plan = flowlog("source", "resync", file, "notes", "-y")
         assert [row["action"] for row in plan] == ["write", "delete"]
         wait_until(lambda: target.values() == ["2"], what="the new snapshot", deadline_s=120)
-        with client.changes(program["notes"], snapshot=True, timeout=120) as changes:
+        with client.changes(program["notes"], snapshot=True, timeout="120s") as changes:
             assert ("b", "2") in changes
 
     groups = [one.group for one in app.topology().connectors]

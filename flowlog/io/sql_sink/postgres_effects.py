@@ -124,7 +124,8 @@ class WriteEffects:
             raise ConnectorError(
                 f"a write to table {table} had no effect", hint="drop its INSTEAD rule"
             )
-        changes.check(table, what, is_legacy=self._is_legacy)
+        may_be_policy = self.has_row_security and what == "delete"
+        changes.check(table, what, is_legacy=self._is_legacy and not may_be_policy)
 
     def _commands_without_policy(self) -> list[str]:
         if not self.has_row_security:

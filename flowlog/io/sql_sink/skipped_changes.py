@@ -39,5 +39,4 @@ class SkippedChanges(NamedTuple):
             return
         if not is_legacy:
             raise BadRowError(f"a trigger of table {table} has skipped the {what}")
-        if self.written < self.skipped:
-            log.warning("a trigger of table %s has skipped a %s", table, what, extra=RARELY)
+        log.warning("a trigger of table %s may have dropped a %s", table, what, extra=RARELY)

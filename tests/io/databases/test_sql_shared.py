@@ -74,7 +74,7 @@ def test_a_change_that_a_trigger_skips_is_a_bad_row(db):
 
 
 @pytest.mark.parametrize("db", ["lite", pytest.param("pg", marks=servers)], indirect=True)
-def test_a_trigger_may_route_rows_and_mark_them_as_deleted(db):
+def test_a_trigger_may_route_rows_and_mark_them_as_deleted(db, caplog):
     db.sql(TABLE)
     db.sql("CREATE TABLE other (value bigint)")
     db.sql("INSERT INTO t VALUES ('a', 1), ('b', 2)")
@@ -93,6 +93,7 @@ def test_a_trigger_may_route_rows_and_mark_them_as_deleted(db):
     db.sql("DELETE FROM flowlog_offsets WHERE partition = -1")  # As 02b56778 leaves it.
     with opened(db) as table:
         write(table, ("f", 6), ("g", -1))
+    assert "may have dropped a row" in caplog.text
     assert db.sql("SELECT value FROM t") == [(0,), (0,)]
     assert db.sql("SELECT * FROM other ORDER BY 1") == [(3,), (4,), (5,), (6,)]
 
