@@ -295,6 +295,7 @@ def test_an_idle_partition_does_not_hide_that_a_sink_is_retrying():
     turn = Turn(transport, transport.open_admin(), Mock(partitions=[0, 1]), stop)
     feeder = _SinkFeeder(sink, turn, Mock(), status)
     feeder._commits = dict.fromkeys([0, 1], SinkCommit())
+    feeder._writer = Mock()
     list(feeder._write_until_over(Mock(poll=poll)))
     assert states == ["retrying", "retrying", "running"]
 
