@@ -100,7 +100,7 @@ def test_what_was_added_can_be_taken_out_again(kept: list[Click], undone: list[C
 @pytest.mark.parametrize("column", [fl.sum, fl.mean])
 @pytest.mark.parametrize("number", [float("nan"), float("-inf"), Decimal("NaN"), Decimal("Inf")])
 def test_a_number_that_is_not_finite_is_not_subtracted(column, number):
-    ready = fl.agg(result=column("x")).for_values(dict)
+    ready = fl.agg(result=column("x")).for_values(TypedDict("Row", {"x": type(number)}))
     state = fold(ready, [{"x": 1}, {"x": number}])
     state = ready.undo("groups")(state, {"x": 1})
     with pytest.raises(ValueError, match="cannot be subtracted"):

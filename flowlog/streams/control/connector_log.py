@@ -33,6 +33,7 @@ class SinkMoved(ConnectorEvent, frozen=True):
 
     forks: a position of an earlier generation beyond these offsets belongs to a lost history.
     kept: by partition, the generation that the target was in, if it keeps its rows.
+    after_absence: the app had run without the sink, so the topic lacks changes from before.
     """
 
     sink: str
@@ -40,6 +41,7 @@ class SinkMoved(ConnectorEvent, frozen=True):
     starts: dict[int, int]
     forks: dict[int, int]
     kept: dict[int, int] = {}
+    after_absence: bool = False
 
 
 class SinkReplay(SinkMoved, frozen=True, kw_only=True):

@@ -6,13 +6,14 @@ be written anew. See docs/decisions/0126-returning-sinks.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 
 from flowlog.base.text_values import plural
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.definition import StoreDefinition
 from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
@@ -107,7 +108,12 @@ def _has_run_without(live: Inventory, table: StoreNode, topic: str) -> bool:
     stores = [*live.definitions[-1].stores.values(), *live.definition.stores.values()]
     # A table that was removed together with its sink has not changed since.
     own = [one.stores[table.name] for one in live.definitions if table.name in one.stores]
-    return all(one.outputs is not None and topic not in one.outputs for one in stores + own[-1:])
+    return lacks_output(stores + own[-1:], topic)
+
+
+def lacks_output(stores: Iterable[StoreDefinition], topic: str) -> bool:
+    """Whether it is known that none of these stores writes to the topic."""
+    return all(one.outputs is not None and topic not in one.outputs for one in stores)
 
 
 def _was_resynced(admin: Admin, sink: DeclaredSink, table: StoreNode, ends: dict[int, int]) -> bool:

@@ -30,8 +30,9 @@ from .connector_log import ConnectorLog, SinkMoved, SinkReplay
 from .creating import ids_of
 from .erasure_log import ErasureLog
 from .forget_plan import is_affected
-from .logs import VersionLog
+from .logs import VersionLog, read_definitions
 from .resync import POLL_S, request_resyncs, wait_for_resyncs
+from .returned_sinks import lacks_output
 from .sink_starts import SinkPartition, read_sink_commits, run_of, start_of, survey_sink
 
 PATIENCE_S: Final = 120.0
@@ -45,6 +46,7 @@ class SinkRepairFacts:
     can_empty: the sink can delete the target's rows, and no other sink has written any.
     erased_ends: the topic's end offsets after each erasure in the sink's table.
     referring: the tables that have foreign keys to the target.
+    was_absent: the code that the workers ran last does not have this table's sink.
     """
 
     sink: DeclaredSink
@@ -56,6 +58,7 @@ class SinkRepairFacts:
     has_workers: bool
     erased_ends: Sequence[Mapping[int, int]] = ()
     referring: Sequence[str] = ()
+    was_absent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,10 +95,12 @@ def open_for_repair(
     topic = sink.topic.name
     topic_id, numbers = ids_of(admin, [topic])[topic], [p.number for p in admin.partitions([topic])]
     erasures = ErasureLog(admin, sink.app).read()
+    live = application_id(sink.app, VersionLog(admin, sink.app).refresh().live)
+    last = read_definitions(admin, live)[-1:] if sink.table and sink.owns_topic else ()
     with sink.sink.open(replace(run_of(sink, topic_id, numbers), is_resync=True)) as writer:
         facts = SinkRepairFacts(
             sink,
-            application_id(sink.app, VersionLog(admin, sink.app).refresh().live),
+            live,
             topic_id,
             survey_sink(admin, sink, writer, topic_id, numbers),
             is_compacted="compact" in admin.topic_settings(topic).get("cleanup.policy", ""),
@@ -107,6 +112,7 @@ def open_for_repair(
                 if sink.table and is_affected(sink.table, request.tables)
             ],
             referring=tables_referring_to(writer),
+            was_absent=any(lacks_output(one.stores.values(), topic) for one in last),
         )
         yield writer, facts
 
@@ -151,6 +157,7 @@ def plan_repair(
         starts,
         {number: one.commit.offset for number, one in now.items() if one.is_fork},
         {} if starts_over else {number: now[number].commit.generation for number in starts},
+        after_absence=facts.was_absent,
     )
     return SinkRepair(
         facts, move, starts_over and facts.can_empty, table.name if table else "", gaps

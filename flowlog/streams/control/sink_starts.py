@@ -154,6 +154,11 @@ def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
     if offset < held.start:
         problem = f"the target needs {where} from offset {offset}, but it starts at {held.start}"
         return SinkStart(replace(commit, offset=held.start), problem)
+    is_blank = facts.keeps_positions and facts.position is None
+    later = (one for one in facts.moves if is_blank or one.generation > commit.generation)
+    if any(one.after_absence and facts.number in one.starts for one in later):
+        problem = f"the target is from before the app ran without the sink, and {where} lacks the changes of that time"
+        return SinkStart(commit, problem)
     if commit.is_placeholder and _lacks_evidence(facts, offset):
         problem = (
             f"the target has {where} up to offset {offset}, but the group {sink.group} has lost its"

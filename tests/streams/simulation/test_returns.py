@@ -110,3 +110,38 @@ def test_a_sink_that_comes_back_is_refused_until_its_target_is_written_anew(way)
         bring_back()
         site.settle(12)
     assert dict(target.rows) == {"changed": 2}
+
+
+@pytest.mark.parametrize("is_blank", [False, True])
+def test_a_target_restored_to_before_the_sinks_absence_is_written_anew(is_blank):
+    target = Database(lambda: None)
+    app, blank = copying(target), target.dump()
+    with closing(WorkerSimulation(app, 0, faults=CALM, runs_connectors=True)) as site:
+        site.start_workers(1)
+        site.write("rows", (b"gone", b"1", 1_000, None, None))
+        site.settle(3)
+        dump = blank if is_blank else target.dump()
+        deploy(site, copying())
+        site.write("rows", (b"gone", None, 1_000, None, None))
+        site.write("rows", (b"new", b"2", 1_000, None, None))
+        site.settle(6)
+
+        def stop():
+            site.stop_workers()
+            site.run_for(20)
+
+        def start():
+            deploy(site, app)
+            site.settle(12)
+
+        stop()
+        run(site, commands.resync_sink(app, "copy"))
+        start()
+        stop()
+        target.restore(dump)
+        with pytest.raises(FlowlogError, match="from before the app ran without the sink"):
+            start()
+        stop()
+        run(site, commands.resync_sink(app, "copy"))
+        start()
+    assert dict(target.rows) == {"new": 2}
