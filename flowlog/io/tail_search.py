@@ -54,7 +54,7 @@ class LogSearch:
             for inode in inodes.intersection(listing.by_inode)
         ]
         others = sorted({*candidates, *packed} - matched.keys())
-        paths = dict.fromkeys([*matched, *others, *renamed])
+        paths = dict.fromkeys([*matched, *others, *sorted(renamed)])
         before, self._files = self._files, {}
         for path, status in regular_files(paths, self.problems, matched).items():
             file = LogFile(path, status)
@@ -68,7 +68,7 @@ class LogSearch:
         """`homes`: each log's own path, and the targets of that link."""
         logs_in: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
         for log, paths in homes.items():
-            for folder, name in map(os.path.split, paths):
+            for folder, name in map(os.path.split, sorted(paths)):
                 for one in {name, os.path.basename(log)}:
                     logs_in[folder][one].append(log)
         found: Candidates = defaultdict(dict)
@@ -104,7 +104,7 @@ class LogSearch:
             return os.path.join(folder, name) in self.other_logs
 
         for listing in listings:
-            for log in listing.by_log.keys() & logs:
+            for log in sorted(listing.by_log.keys() & logs):
                 if listing is home or not exists(listing, log):
                     for name, naming in listing.by_log[log].items():
                         if naming != "inserted" or not is_of_another_log(name, log):
@@ -149,7 +149,7 @@ class _Listing:
         is_quiet = time.time_ns() - status.st_ctime_ns > _COARSEST_TIME_NS
         with os.scandir(self.folder) as entries:
             for entry in entries:
-                if os.path.isdir(entry) if entry.is_symlink() else entry.is_dir():
+                if os.path.isdir(entry.path) if entry.is_symlink() else entry.is_dir():
                     self.folders.append(entry.path)
                     continue
                 self.names.add(entry.name)

@@ -30,18 +30,11 @@ def append(path, data):
         file.write(data.encode() if isinstance(data, str) else data)
 
 
-def tick(folder):
-    """Wait until file times have moved on. They are coarser than these tests are fast."""
-    os.utime(folder)
-    before = folder.stat().st_mtime_ns
-    while folder.stat().st_mtime_ns == before:
-        os.utime(folder)
-
-
 class Program:
     """Appends to `path`. `key` is the name under which the source finds that file."""
 
     keeps_order = True
+    empties_first = False
 
     def __init__(self, path, pause):
         self.path, self.key, self.pause, self.count = path, path, pause, 0
@@ -95,6 +88,7 @@ class Log4j(Program):
         self.pause()
         self.path.touch()
         if self.suffix:
+            self.pause()
             self.compress(self.name(1), self.suffix)
 
 
@@ -109,6 +103,7 @@ class Dated(Program):
         old, self.path = self.path, self.base.with_stem(f"{self.base.stem}-{self.day}")
         self.key = self.path
         self.path.touch()
+        self.pause()
         self.compress(old, ".gz")
 
 
@@ -166,6 +161,7 @@ class Logrotate(Program):
     def __init__(self, path, pause, directives):
         super().__init__(path, pause)
         self.directives = directives.split(", ")
+        self.empties_first = "renamecopy" in directives
         (path.parent / "old").mkdir(exist_ok=True)
 
     def rotate(self):

@@ -4,9 +4,7 @@ import gzip
 import os
 import random
 import shutil
-import time
 from dataclasses import dataclass
-from itertools import count
 
 import pytest
 
@@ -14,26 +12,26 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.io import tail_files, tail_reading
 from tests.io.driving import Driver
-from tests.io.rotating import PACKERS, append, tick
+from tests.io.rotating import PACKERS, append
+from tests.io.seeded_disk import SeededDisk
 
 
 class Log(Driver):
     """A program that writes app.log, and logrotate."""
 
-    def __init__(self, folder, pattern="*.log", **options):
+    def __init__(self, disk, folder, pattern="*.log", **options):
         super().__init__(fl.io.tail(folder / pattern, **options))
         self.folder, self.path = folder, folder / "app.log"
-        self._times = count(
-            time.time_ns(), 1000
-        )  # File times are coarser than these tests are fast.
+        self.disk = disk
 
-    def stamp(self, path):
-        os.utime(path, ns=(0, next(self._times)))
+    def step(self):
+        self.disk.note_changes()
+        super().step()
 
     def write(self, data, path=None):
         with (path or self.path).open("ab") as file:
             file.write(data.encode() if isinstance(data, str) else data)
-        self.stamp(path or self.path)
+        self.disk.tick()
 
     def shift(self):
         old = sorted(self.folder.glob("app.log.*"), key=lambda one: -int(one.name.split(".")[2]))
@@ -47,11 +45,12 @@ class Log(Driver):
         self.write("")
 
     def copy(self):
-        self.stamp(shutil.copy(self.path, self.shift()))
+        shutil.copy(self.path, self.shift())
+        self.disk.tick()
 
     def truncate(self):
         os.truncate(self.path, 0)
-        self.stamp(self.path)
+        self.disk.tick()
 
     def compress(self, between=lambda: None):
         if (plain := self.folder / "app.log.1").exists():
@@ -65,13 +64,17 @@ class Log(Driver):
 
 
 @pytest.fixture
-def log_in(tmp_path):
-    logs = []
-    yield (
-        lambda *arguments, **options: logs.append(Log(tmp_path, *arguments, **options)) or logs[-1]
-    )
+def log_in(tmp_path, monkeypatch):
+    logs, disk = [], SeededDisk(tmp_path, monkeypatch, seed=0)
+
+    def make(*arguments, **options):
+        logs.append(Log(disk, tmp_path, *arguments, **options))
+        return logs[-1]
+
+    yield make
     for log in logs:
         log.stop()
+    disk.close()
 
 
 @pytest.mark.parametrize("pattern", ["*.log", "app.log*"])
@@ -203,17 +206,14 @@ def test_a_new_log_outside_the_pattern_is_not_read_after_a_rotation_either(log_i
     assert caplog.text.count("app.2.log is not read") == 1
 
 
-def test_files_with_equal_content_are_each_read(log_in, tmp_path, monkeypatch):
+def test_files_with_equal_content_are_each_read(log_in, monkeypatch):
     monkeypatch.setattr(tail_files, "QUIET_S", 0)
     log = log_in()
     append(log.path, "done\n")
-    with log.path.open() as file:
-        if not tail_files.birth_ns(file.fileno()):
-            pytest.skip("this file system does not tell when a file was made")
     log.poll()
     log.stop()
     for _ in range(3):
-        tick(tmp_path)
+        log.disk.tick()
         log.path.rename(log.shift())
         append(log.path, "done\n")
     assert log.poll() == ["done"] * 4
@@ -319,12 +319,12 @@ def test_mistakes_are_reported_when_the_source_is_made(options):
 
 @pytest.mark.thorough
 def test_each_line_arrives_once_through_kills(tmp_path):
-    log = Log(tmp_path)
+    log = Log(None, tmp_path)
 
     def feed(numbers):
         if numbers.start:
-            log.rename()
-        log.write("".join(f"{number}\n" for number in numbers))
+            log.path.rename(log.shift())
+        append(log.path, "".join(f"{number}\n" for number in numbers))
 
     fl.testing.check_source(
         fl.io.tail(tmp_path / "app.log*"), feed=feed, number=int, kills=2, timeout="3m"

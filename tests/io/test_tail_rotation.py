@@ -11,7 +11,8 @@ import pytest
 import flowlog as fl
 from flowlog.io import tail_files
 from tests.io.driving import Driver
-from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Logrotate, PythonHandler, tick
+from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Logrotate, PythonHandler
+from tests.io.seeded_disk import SeededDisk
 
 EXAMPLES = int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
 PROGRAMS = {
@@ -60,30 +61,34 @@ def check_each_line_is_read_once(make_program, seed, folder, monkeypatch):
         ["*.log", "*", "**/*", "web-*.log" if make_program is Dated else "web.log"]
     )
     banner = rng.choice([None, "#fields", "#" * 1500])
-    # Some file systems do not tell when a file was made. The run then depends on which inodes
-    # are reused, and no seed repeats it, so only longer runs do this.
-    if rng.random() < 0.3 and EXAMPLES > 1:
+    disk = SeededDisk(folder, monkeypatch, seed)
+    if rng.random() < 0.3:  # Some file systems do not tell when a file was made.
         monkeypatch.setattr(tail_files, "birth_ns", lambda descriptor: 0)
     reader, written, is_down = Driver(fl.io.tail(logs / pattern)), defaultdict(list), False
 
     def pause():
+        disk.note_changes()
         if not is_down:
             rng.choice([reader.poll, reader.step, reader.step, reader.stop, lambda: None])()
 
     programs = [make_program(logs / name, pause) for name in ("web.log", "web.2.log")]
+    disk.empties_first = programs[0].empties_first
     with ExitStack() as stack:
+        stack.callback(disk.close)
         stack.callback(reader.stop)
         if pattern == "web.log" and rng.random() < 0.5:  # Earlier rotated files are left out.
             is_down = True
             for number, program in enumerate(programs * 2):
                 for line in filter(None, [banner, f"old {number}"]):
                     program.write(line)
+                disk.note_changes()
                 rotate(program)
                 program.path.write_text("")
-                tick(folder)
+                disk.tick()
+        disk.note_changes()
         reader.poll()
         for number in range(30):
-            tick(folder)
+            disk.tick(rng.choice([0, 0, 0, 0, 10, 100]))
             program = rng.choice(programs)
             if rng.random() < 0.15:
                 is_down = not is_down
@@ -114,6 +119,17 @@ def check_each_line_is_read_once(make_program, seed, folder, monkeypatch):
     for key, lines in written.items():
         read = [one.value for one in reader.records if one.key == key and one.value != banner]
         assert arrange(short(read)) == arrange(short(one for one in lines if one != banner)), case
+    return reader
+
+
+def test_a_seed_decides_the_times_and_the_order(tmp_path, monkeypatch):
+    def run(name):
+        (folder := tmp_path / name).mkdir()
+        reader = check_each_line_is_read_once(Kubelet, 0, folder, monkeypatch)
+        positions = [one | {"inode": 0} for one in reader.positions.values() if type(one) is dict]
+        return reader.values, str(positions).replace(str(folder), "")
+
+    assert run("first") == run("second")
 
 
 @pytest.mark.parametrize(

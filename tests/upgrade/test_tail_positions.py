@@ -9,7 +9,8 @@ import pytest
 
 import flowlog as fl
 from tests.io import driving
-from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Program, PythonHandler, tick
+from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Program, PythonHandler
+from tests.io.seeded_disk import SeededDisk
 from tests.upgrade.releases import THIRD, python
 
 READ = """
@@ -36,7 +37,9 @@ PROGRAMS = [
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
-def test_no_line_is_lost_or_doubled(tmp_path, seed):
+def test_no_line_is_lost_or_doubled(tmp_path, seed, monkeypatch, request):
+    disk = SeededDisk(tmp_path, monkeypatch)
+    request.addfinalizer(disk.close)
     rng, written = random.Random(seed), []
     (logs := tmp_path / "logs").mkdir()
     reader = driving.Driver(fl.io.tail(logs / "*.log"))
@@ -45,13 +48,13 @@ def test_no_line_is_lost_or_doubled(tmp_path, seed):
 
     def write(*, rotates):
         for program in programs + neighbours:
-            tick(tmp_path)
             if rotates and program in programs and rng.random() < 0.7:
                 program.rotate()
                 program.count += 1
-                tick(tmp_path)
+                disk.tick()
             written.append(f"{program.key.name} {len(written)}")
             program.write(written[-1])
+            disk.tick()
 
     def read_with_the_release():
         arguments = "-c", READ, Path(driving.__file__), logs / "*.log"
