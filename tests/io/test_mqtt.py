@@ -11,6 +11,7 @@ from paho.mqtt import publish as publishing
 
 import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.io.mqtt_link import MqttLink
 from flowlog.security.authority import Authority
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
@@ -135,3 +136,18 @@ def test_kills_lose_nothing(server, records, kills):
         publish(server, *((f"a/{one % 9}", json.dumps({"number": one})) for one in numbers))
 
     fl.testing.check_source(source, feed=feed, target=server, records=records, kills=kills)
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize("version", ["5", "3.1.1"])
+def test_the_source_keeps_the_rules_of_the_kit(server, version):
+    source = fl.io.mqtt(server.url, "a", value=Numbered, version=version)
+    fl.testing.check_source_rules(
+        source,
+        feed=lambda numbers: publish(server, *(("a", json.dumps({"number": n})) for n in numbers)),
+        feed_bad=lambda: publish(server, ("a", "bad")),
+        target=server,
+        timeout="2m",
+    )
+    with closing(MqttLink(source, "flowlog-check-numbers")) as link:
+        assert not link.connect()

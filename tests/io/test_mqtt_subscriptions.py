@@ -53,8 +53,8 @@ class Plant:
             chunk.on_commit()
         return chunk
 
-    def publish(self, *topics, qos=1, retain=False):
-        messages = [(topic, "same", qos, retain) for topic in topics]
+    def publish(self, *topics, qos=1, retain=False, payload="same"):
+        messages = [(topic, payload, qos, retain) for topic in topics]
         publishing.multiple(
             messages, hostname="127.0.0.1", port=self.server.port, auth={"username": "device"}
         )
@@ -71,13 +71,13 @@ class Plant:
 
     def queued(self, *topics):
         """What the server sends to the session for these messages, before the source filters it."""
-        self.publish(*topics, "s/last/heat")
         found, end_s = [], time.monotonic() + 60
         with closing(MqttLink(self.source, SESSION)) as link:
             link.connect()
+            self.publish(*topics, "s/last/heat", payload="queued")
             while "s/last/heat" not in found:
                 assert time.monotonic() < end_s, found
-                found += [one.topic for one in link.receive() if not one.dup]
+                found += [one.topic for one in link.receive() if one.payload == b"queued"]
         return [one for one in found if one in topics]
 
     def has_session(self, name=SESSION):

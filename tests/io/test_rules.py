@@ -1,11 +1,13 @@
 """The kit's checks of the rules pass a correct connector, and each catches a faulty one."""
 
 from contextlib import nullcontext
+from functools import partial
 
 import pytest
 
 import flowlog as fl
 from flowlog.testing import Numbered
+from tests.io.rotating import append
 
 
 class Server:
@@ -150,3 +152,20 @@ def test_the_parquet_sink_keeps_the_rules(tmp_path):
 
     fl.testing.check_sink_rules(fl.io.parquet(str(tmp_path)), read=read)
     assert sorted(read()) == [1, 2, 5, 6]
+
+
+@pytest.mark.parametrize("source", [fl.io.tail, partial(fl.io.files, format="jsonl", settle="0s")])
+def test_the_sources_of_files_keep_the_rules(tmp_path, source):
+    path, is_log = tmp_path / "a.log", source is fl.io.tail
+
+    def feed(numbers):
+        target = path if is_log or not numbers.start else tmp_path / f"b{numbers.start:02}.log"
+        append(target, "".join(f"{one}\n" for one in numbers))
+
+    fl.testing.check_source_rules(
+        source(tmp_path, value=int),
+        feed=feed,
+        number=int,
+        feed_bad=lambda: append(path, "bad\n"),
+        rename=lambda: path.rename(tmp_path / "a.log.1"),
+    )

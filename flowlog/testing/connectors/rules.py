@@ -9,7 +9,7 @@ from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -28,6 +28,8 @@ from flowlog.streams.stored.sink_positions import GENERATION_SIZE
 
 from .checks import Numbered
 from .faults import Target
+
+_RETRY_S: Final = 0.1
 
 
 def check_source_rules(
@@ -73,7 +75,7 @@ def check_source_rules(
                 probe.feed_and_read(feed_bad)
                 _require(probe.bad_count, "the item was dropped without a BadRow")
         if target is not None:
-            _check_outage(target, probe.read_until_error)
+            _check_outage(target, partial(probe.read_once, lambda: False))
         if lose_changes is not None:
             with _rule("check the past"):
                 lose_changes()
@@ -228,6 +230,14 @@ class _SourceProbe:
         self.read_until(lambda: False)
 
     def read_until(self, is_done: Callable[[], bool], *, is_resync: bool = False) -> None:
+        """Retry as a worker does: the server may still hold what the last read had open."""
+        end_s = time.monotonic() + self._timeout_s
+        while error := _error_of(partial(self.read_once, is_done, is_resync=is_resync)):
+            if not isinstance(error, ConnectionError) or time.monotonic() > end_s:
+                raise error
+            time.sleep(_RETRY_S)
+
+    def read_once(self, is_done: Callable[[], bool], *, is_resync: bool = False) -> None:
         """It also returns at the timeout, and when the source does."""
         end_s = time.monotonic() + self._timeout_s
         with closing(self.source.read(replace(self.run(), is_resync=is_resync))) as chunks:

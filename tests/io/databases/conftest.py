@@ -64,7 +64,8 @@ def server():
 @pytest.fixture(scope="module", params=["older", "newest"])
 def each_server(request):
     is_newest = request.param == "newest"
-    with PostgresServer({"fsync": "off"}, wal_level="logical", newest=is_newest) as server:
+    settings = {"fsync": "off", "autovacuum": "off"}  # Its locks would come at random times.
+    with PostgresServer(settings, wal_level="logical", newest=is_newest) as server:
         yield server
 
 

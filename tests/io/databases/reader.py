@@ -85,7 +85,8 @@ class Reader:
         self.chunks = None
         # A server process that has not taken the slot yet may still do so.
         active = """SELECT FROM pg_replication_slots WHERE active AND slot_type = 'logical'
-            UNION SELECT FROM pg_stat_replication WHERE application_name = 'flowlog'"""
+            UNION SELECT FROM pg_stat_activity
+            WHERE application_name = 'flowlog' AND datname = current_database()"""
         wait_until(lambda: not self.db.sql(active), what="a free slot")
 
     def close(self):

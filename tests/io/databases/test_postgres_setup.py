@@ -90,7 +90,9 @@ def test_the_last_source_that_is_removed_restores_the_identity(pg, reader, caplo
     pg.sql("ALTER TABLE t REPLICA IDENTITY USING INDEX t_pkey")
     with closing(Reader(pg, slot="second")) as second:
         reader.copy()
+        reader.stop()
         second.copy()
+        second.stop()
         assert f"slot {SLOT} was also created for shop/my-rows" in caplog.text
         remove(reader)
         assert kept(pg) == {"slot second", "publication second", "t f"}
@@ -170,3 +172,17 @@ def test_a_diagnosis_changes_nothing_and_does_not_disturb_a_reader(pg, reader):
     pg.sql("DELETE FROM t; CREATE PUBLICATION theirs FOR TABLE t (id)")
     assert reader.take(2)[1] == (1, None)
     assert "refuses updates" in problems(reader)[0]
+
+
+def test_the_source_keeps_the_rules_of_the_kit(pg, server):
+    pg.sql("CREATE TABLE t (id serial PRIMARY KEY, name text)")
+    fl.testing.check_source_rules(
+        fl.io.postgres(pg.url, table="t", value=TypedDict("Row", {"id": int, "name": str})),
+        feed=lambda numbers: pg.sql("INSERT INTO t (name) SELECT unnest(%s::int[])", list(numbers)),
+        number=lambda row: int(row["name"]),
+        footprint=lambda: kept(pg),
+        feed_bad=lambda: pg.sql("INSERT INTO t (name) VALUES (NULL)"),
+        lose_changes=lambda: pg.sql("SELECT pg_drop_replication_slot('flowlog_check_numbers')"),
+        target=server,
+        timeout="2m",
+    )
