@@ -7,7 +7,7 @@ change even if it has been reverted since. `pgoutput.LogComparison` checks the l
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import MissedChangesError
 
-from . import ownership
+from . import ownership, slots
 from .catalog import Table
-from .connection import Connection, connect, one_row
+from .connection import Chunks, Connection, connect, one_row
 from .progress import Origin, Progress, PublicationState
 
 LOST_PARTITION: Final = (
@@ -100,7 +100,7 @@ def check_log(
         raise MissedChangesError(
             "the table is on another server than the one that was read", hint="check the URL"
         )
-    read_lsn = max(progress.lsn, progress.open_lsn)
+    read_lsn = max(progress.lsn, progress.open_lsn, progress.snapshot_commit[0])
     has_switched = progress.timeline not in (0, server.timeline)
     if has_switched and server.ends.get(progress.timeline, 0) < max(read_lsn, progress.overlap_lsn):
         raise MissedChangesError(
@@ -111,6 +111,19 @@ def check_log(
         raise MissedChangesError(
             "the server's log ends before the source's position: it has lost changes that were read,"
             " as in a restore or a failover"
+        )
+
+
+def check_snapshot(url: DatabaseUrl, slot: str, progress: Progress) -> Chunks:
+    """Raises MissedChangesError if the log differs in the part that only the snapshot has read."""
+    lsn, end_lsn, message = progress.snapshot_commit
+    if progress.lsn >= lsn:
+        return
+    with connect(url) as connection:
+        found_lsn, found = yield from slots.last_commit_before(connection, slot, lsn)
+    if found != message and max(found_lsn, end_lsn) > progress.lsn:
+        raise MissedChangesError(
+            "the server was restored from a copy: its log has other changes than the snapshot read"
         )
 
 
@@ -154,20 +167,25 @@ def origin_of(connection: Connection, table: Table, slot: str, system_id: str) -
     )
 
 
-def check_origin(connection: Connection, table: Table, before: Origin) -> Origin:
-    """The origin to store now. Raises MissedChangesError unless the table continues `before`."""
+def check_origin(
+    connection: Connection, table: Table, before: Origin, empty: Collection[int]
+) -> Origin:
+    """The origin to store now. Raises MissedChangesError unless the table continues `before`.
+
+    `empty`: the partitions that may be gone.
+    """
     if table.oid != before.table_oid:
         raise MissedChangesError(
             f"table {table.name} is not the table that was read: it was created anew, or table= has changed"
         )
     now = origin_of(connection, table, before.slot, before.system_id)
-    for problem in (*_table_problems(before, now), *_column_problems(before, now)):
+    for problem in (*_table_problems(before, now, empty), *_column_problems(before, now)):
         raise MissedChangesError(f"table {table.name} {problem}")
     # A version of the app that reads fewer columns may be rolled back.
     return replace(now, columns=before.columns, retired_slot=before.retired_slot)
 
 
-def _table_problems(before: Origin, now: Origin) -> Iterator[str]:
+def _table_problems(before: Origin, now: Origin, empty: Collection[int]) -> Iterator[str]:
     was_out = f"was out of publication {now.slot} for a time"
     if now.membership != before.membership:
         yield was_out
@@ -178,8 +196,10 @@ def _table_problems(before: Origin, now: Origin) -> Iterator[str]:
             yield f"may have changes that were not sent, because publication {now.slot} was altered"
     if now.key != before.key:
         yield "has another primary key than before"
-    if not before.partitions.items() <= now.partitions.items():
-        yield LOST_PARTITION
+    for oid, _ in before.partitions.items() - now.partitions.items():
+        may_have_rows = oid in before.files and oid not in empty
+        if may_have_rows or oid in now.partitions:
+            yield LOST_PARTITION
 
 
 def _column_problems(before: Origin, now: Origin) -> Iterator[str]:

@@ -68,7 +68,7 @@ def _check_positions(
     connection, (origin, progress) = setup.connection, stored_in(setup.run.positions)
     continuity.check_log(connection, server, origin, progress)
     slots.existing_lsn(connection, origin.slot)
-    continuity.check_origin(connection, table, origin)
+    continuity.check_origin(connection, table, origin, progress.empty_partitions)
     if SNAPSHOT_POSITION not in setup.run.positions:
         snapshot.check_rights(connection, table)
     held_bytes = slots.held_bytes(connection, [origin.slot])

@@ -1,4 +1,4 @@
-"""Admits the partitions that are added while the source follows a table.
+"""Admits the partitions that are added while the source follows a table, and finds empty ones.
 
 PostgreSQL sends nothing for the rows that a table has when it is attached, and its catalog does not
 say whether there were any. So the source counts a new partition's rows under a snapshot. The inserts
@@ -9,17 +9,25 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
+
+import psycopg
+from psycopg.sql import Literal
 
 from flowlog.streams.connectors.protocols import ConnectorError, MissedChangesError
 
 from . import publishing
 from .catalog import Table, TablePartition
-from .connection import Chunks, Command, connect, one_row
+from .connection import Chunks, Command, Connection, connect, one_row
 from .progress import Progress, Range, RowCount
 from .setup import SourceSetup
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
+
+_HAS_WRITER: Final = (
+    "SELECT 1 FROM pg_locks WHERE relation = %s::regclass AND mode = 'RowExclusiveLock'"
+)
 
 
 def admit(
@@ -48,6 +56,21 @@ def admit(
             log.info("following the new partition %s of %s", name, table.name)
         # This commit moves the log of an idle server past the counts.
         connection.execute("SELECT pg_current_xact_id()")
+
+
+def find_empty(connection: Connection, some: Sequence[TablePartition]) -> set[int]:
+    """The oids of the leaves without rows. A leaf that cannot be read at once is left out."""
+    found: set[int] = set()
+    for name in (one.name for one in some if one.is_leaf):
+        oid = f"{Literal(name).as_string()}::regclass::oid"
+        with suppress(psycopg.DatabaseError), connection.transaction():
+            connection.execute("SET LOCAL statement_timeout = '100ms'")
+            # A commit can be decoded before queries see it. Until then, it holds its lock.
+            if not one_row(connection, _HAS_WRITER, name):
+                found.update(
+                    one_row(connection, f"SELECT {oid} WHERE NOT EXISTS (SELECT FROM {name})")
+                )
+    return found
 
 
 def check_counts(table: Table, progress: Progress) -> None:

@@ -42,8 +42,8 @@ def status_message(confirmed_lsn: int, now_ms: int) -> bytes:
 
 
 def relations_in(messages: Iterable[bytes]) -> set[int]:
-    """The oids of the tables that the messages describe. A description precedes the first change."""
-    found = (one for one in messages if one[0] == _DATA and one[_KIND] == _RELATION)
+    """The oids of the tables whose rows the messages change."""
+    found = (one for one in messages if one[0] == _DATA and one[_KIND] in _ROW_KINDS)
     return {_number_at(one, _BODY)[0] for one in found}
 
 

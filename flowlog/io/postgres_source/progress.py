@@ -101,6 +101,8 @@ class Progress(msgspec.Struct):
     last_commit: the LSN, the time and the id of the last transaction that the slot has sent.
         With an id of 0, the slot has sent no transaction since that LSN.
     new_partitions: by oid, those that may have been attached with rows.
+    empty_partitions: those that were found empty, and of which no change was read since.
+    snapshot_commit: an LSN of the last range, and the result of `last_commit_before` for it.
     """
 
     lsn: int
@@ -111,6 +113,8 @@ class Progress(msgspec.Struct):
     timeline: int = 0
     last_commit: tuple[int, int, int] | None = None
     new_partitions: dict[int, RowCount] = {}
+    empty_partitions: set[int] = set()
+    snapshot_commit: tuple[int, int, str] = (0, 0, "")
 
     def positions(self) -> dict[str, object]:
         """A copy, for a chunk."""

@@ -9,7 +9,6 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-import psycopg
 from msgspec.structs import replace
 
 from flowlog.schema.model import DataType
@@ -77,7 +76,7 @@ class _Reader:
         self._confirmed_lsn = 0
         """The `lsn` of the last progress that is committed."""
         self._logged_refusal = ""
-        self._leaves_to_check: list[catalog.TablePartition] = []
+        self._leaves_to_check = list(self._table.partitions)
 
     def read(self) -> Chunks:
         setup = self._setup
@@ -96,6 +95,7 @@ class _Reader:
             yield self._positions()
         slots.check_slot(self._connection, self._origin.slot, progress.lsn)
         yield from self._check_table()
+        yield from continuity.check_snapshot(self._url, self._origin.slot, progress)
         for stray in setup.strays():
             log.warning("%s; %s", stray.message, stray.hint)
         if SNAPSHOT_POSITION not in self._run.positions:
@@ -112,7 +112,9 @@ class _Reader:
         try:
             with translated(self._url), connect(self._url) as connection:
                 snapshot.check_rights(connection, self._table)
-                yield from snapshot.copy_rows(connection, self._table, self._maker, self._progress)
+                yield from snapshot.copy_rows(
+                    connection, self._table, self._maker, self._progress, self._origin.slot
+                )
         except ConnectorError:
             if not any(one.last_key for one in self._progress.ranges):  # No row needs the slot.
                 yield Chunk(positions={"origin": None, "progress": None})
@@ -144,20 +146,24 @@ class _Reader:
 
     def _check_table(self) -> Chunks:
         """Compare the catalog with the origin. Every change that was decoded must have been yielded."""
+        # A table may have thousands of partitions, so each call looks into only the next few.
+        some = self._leaves_to_check[:_LEAVES_PER_CHECK]
+        was_empty = self._progress.empty_partitions
+        # This comes first, so that the catalog shows that they were still attached.
+        empty = was_empty | partitions.find_empty(self._connection, some)
         table, before = describe(self._setup.source, self._connection), self._origin
-        now = continuity.check_origin(self._connection, table, before)
+        now = continuity.check_origin(self._connection, table, before, was_empty)
         if added := [one for one in table.partitions if one.oid not in before.partitions]:
             yield from partitions.admit(self._setup, table, added, before.slot, self._progress)
-        self._log_refused_writes(table)
-        if now != before:
+        self._log_refused_writes(table.with_only([one for one in some if one in table.partitions]))
+        self._leaves_to_check = self._leaves_to_check[len(some) :] or list(table.partitions)
+        self._progress.empty_partitions = empty.intersection(now.partitions)
+        if now != before or empty != was_empty:
             self._origin = now
             yield self._positions()
 
     def _log_refused_writes(self, table: catalog.Table) -> None:
-        """A table may have thousands of partitions, so each call checks only the next few."""
-        waiting = self._leaves_to_check or list(table.partitions)
-        some, self._leaves_to_check = waiting[:_LEAVES_PER_CHECK], waiting[_LEAVES_PER_CHECK:]
-        refusal = publishing.why_writes_fail(self._connection, table.with_only(some))
+        refusal = publishing.why_writes_fail(self._connection, table)
         if refusal and refusal != self._logged_refusal:
             log.error("%s", refusal)
         self._logged_refusal = refusal
@@ -171,6 +177,7 @@ class _Reader:
             yield from self._check_table()
         if oids.difference(self._origin.partitions):
             raise MissedChangesError(f"table {self._table.name} {continuity.LOST_PARTITION}")
+        self._progress.empty_partitions -= oids
 
     def _follow(self, until_lsn: float = inf) -> Chunks:
         slot, progress = self._origin.slot, self._progress
@@ -186,17 +193,9 @@ class _Reader:
                 f'START_REPLICATION SLOT "{slot}" LOGICAL {high:X}/{low:X}'
                 f" (proto_version '1', publication_names '\"{slot}\"')",
             )
-            try:
+            with slots.explaining_loss(slot):
                 yield from command.wait_for_result()
                 yield from self._stream(command, until_lsn)
-            except (
-                psycopg.errors.UndefinedObject,
-                psycopg.errors.ObjectNotInPrerequisiteState,
-                psycopg.errors.UndefinedFile,
-            ) as error:
-                # The slot, the publication or a part of the log is gone.
-                text = self._url.text_of(error)
-                raise MissedChangesError(f"slot {slot} cannot be read: {text}") from None
 
     def _stream(self, command: Command, until_lsn: float) -> Chunks:
         progress = self._progress

@@ -9,10 +9,13 @@ import logging
 import re
 import time
 import zlib
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
 
-from flowlog.streams.connectors.protocols import ConnectorError, MissedChangesError
+from psycopg import errors
+
+from flowlog.streams.connectors.protocols import Chunk, ConnectorError, MissedChangesError
 
 from .connection import Chunks, Command, Connection, one_row
 
@@ -96,6 +99,37 @@ def check_slot(connection: Connection, slot: str, needed_lsn: int) -> int:
             " or the app's topics were restored"
         )
     return lsn
+
+
+@contextmanager
+def explaining_loss(slot: str) -> Iterator[None]:
+    """Raise MissedChangesError if the slot, its publication or a part of the log is gone."""
+    try:
+        yield
+    except (
+        errors.UndefinedObject,
+        errors.ObjectNotInPrerequisiteState,
+        errors.UndefinedFile,
+    ) as error:
+        text = " ".join(str(error).split())
+        raise MissedChangesError(f"slot {slot} cannot be read: {text}") from None
+
+
+def last_commit_before(
+    connection: Connection, slot: str, lsn: int
+) -> Generator[Chunk[Any, Any], None, tuple[int, str]]:
+    """The end and the message of the slot's last commit up to an LSN. The slot does not move."""
+    limit = f"'{lsn >> 32:X}/{lsn & 0xFFFF_FFFF:X}'"
+    command = Command(
+        connection,
+        "SELECT lsn - '0/0', encode(data, 'hex') FROM pg_logical_slot_peek_binary_changes("
+        f"'{slot}', {limit}, NULL, 'proto_version', '1', 'publication_names', '\"{slot}\"')"
+        f" WHERE get_byte(data, 0) = ascii('C') AND lsn <= {limit} ORDER BY lsn DESC LIMIT 1",
+    )
+    with explaining_loss(slot):
+        yield from command.wait_for_result()
+    end, message = command.first_row or ("0", "")
+    return int(end), message
 
 
 def check_room(connection: Connection) -> None:

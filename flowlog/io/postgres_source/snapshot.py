@@ -16,6 +16,7 @@ from psycopg.sql import Identifier, Literal
 
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION, Chunk, ConnectorError
 
+from . import slots
 from .catalog import Column, Table
 from .connection import WAIT_S, Chunks, Command, Connection, ask_owner, one_row
 from .progress import Progress, Range
@@ -62,13 +63,18 @@ def check_rights(connection: Connection, table: Table) -> None:
 
 
 def copy_rows(
-    connection: Connection, table: Table, maker: RecordMaker, progress: Progress
+    connection: Connection, table: Table, maker: RecordMaker, progress: Progress, slot: str
 ) -> Chunks:
     """Yield the rows after the last range, and keep `progress` up to date."""
     # The lock comes first: a table that is rewritten looks empty to an older snapshot.
     begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK {table.name} IN ACCESS SHARE MODE"
     yield from Command(connection, begin).wait_for_result()
     snapshot, progress.overlap_lsn, time_ms = one_row(connection, _SNAPSHOT)
+    # A crash keeps the log that is flushed, so only a restore can change that part.
+    (flushed_lsn,) = one_row(connection, "SELECT pg_current_wal_flush_lsn() - '0/0'")
+    lsn = min(int(flushed_lsn), progress.overlap_lsn)
+    end_lsn, message = yield from slots.last_commit_before(connection, slot, lsn)
+    progress.snapshot_commit = lsn, end_lsn, message
     command = Command(connection, _copy_statement(table, progress.ranges))
     current = Range.of_snapshot(snapshot)
     progress.ranges.append(current)

@@ -116,6 +116,7 @@ def test_maintenance_does_not_stop_the_source(pg, reader):
         "ALTER TABLE t ALTER name SET NOT NULL; ALTER TYPE letter ADD VALUE 'z'",
         "ALTER TABLE t ADD other float DEFAULT random()",
         f"CREATE TABLE u (id int); {ALTER} ADD TABLE u; INSERT INTO u VALUES (1); TRUNCATE u",
+        f"{ALTER} SET TABLE t",
         f"{ALTER} OWNER TO pg_monitor",
     ]
     for key, change in enumerate(changes, 20):
@@ -151,3 +152,23 @@ def test_rows_move_between_partitions_and_into_new_ones(pg, reader, monkeypatch)
     for one in reader.source.resources(reader.run()):
         one.remove()
     assert pg.sql(full) == []
+
+
+@pytest.mark.servers
+@pytest.mark.parametrize("late_row", ["", "read", "unread"])
+def test_only_a_partition_that_is_still_empty_may_be_dropped(pg, reader, late_row):
+    start(reader, PARTITIONED)
+    pg.sql("DELETE FROM leaf")
+    assert reader.take(1) == [(11, None)]
+    [(oid,)] = pg.sql("SELECT 'leaf'::regclass::oid")
+    reader.until(lambda: oid in reader.positions["progress"]["empty_partitions"])
+    if late_row:
+        pg.sql("INSERT INTO t VALUES (12)")
+    if late_row == "read":
+        reader.take(1)
+    reader.stop()
+    pg.sql("DROP TABLE middle; INSERT INTO t VALUES (2, 'b')")
+    if late_row:
+        reader.expect_missed("detached or dropped")
+    else:
+        assert reader.take(1) == [(2, Item(2, "b"))]

@@ -70,6 +70,20 @@ def test_a_restore_is_noticed_after_its_log_has_passed_the_position(
     reader.expect_missed(problem)
 
 
+def test_a_restore_is_noticed_if_only_the_snapshot_has_read_the_change(each_server, reader):
+    pg, reader.positions = reader.db, {}
+    reader.until(lambda: reader.positions)
+    reader.stop()
+    each_server.copy_disk()
+    pg.sql("INSERT INTO t VALUES (2, 'undone')")
+    reader.copy()
+    reader.stop()
+    each_server.restore_disk()
+    while write_log(pg, 100_000) <= reader.positions["progress"]["overlap_lsn"]:
+        pass
+    reader.expect_missed("other changes than the snapshot read")
+
+
 @pytest.mark.parametrize("is_from_02b56778", [False, True])
 def test_a_slot_that_falls_back_in_a_crash_is_no_restore(each_server, reader, is_from_02b56778):
     pg = reader.db
@@ -99,8 +113,9 @@ def test_another_server_is_noticed(reader):
 def test_a_slot_holds_the_log_until_the_server_gives_it_up(reader):
     pg = reader.db
     write_log(pg, 1_000_000)
+    reader.held_bytes.clear()
     reader.step(commit=False)
-    assert reader.held_bytes[-1] > 1_000_000
+    assert reader.held_bytes[0] > 1_000_000
     pg.sql("ALTER SYSTEM SET max_slot_wal_keep_size = 0")
     pg.sql("SELECT pg_reload_conf()")
 
