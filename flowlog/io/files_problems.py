@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
+
+from flowlog.streams.connectors.protocols import ConnectorError
 
 log: Final = logging.getLogger("flowlog.io.files")
 
@@ -14,6 +16,10 @@ REPEAT_S: Final = 300.0
 
 Problems = dict[str, str]
 """By the path of a file or folder, why it cannot be read."""
+
+
+class DamagedFileError(ConnectorError):
+    """No option and no other class would make the rest of this file readable."""
 
 
 @contextmanager
@@ -30,10 +36,12 @@ def noting_problem(path: str, problems: Problems) -> Iterator[None]:
 class ProblemWarnings:
     """Warns of each problem when it begins, and again for as long as it lasts."""
 
-    def __init__(self) -> None:
+    def __init__(self, report_count: Callable[[int], object]) -> None:
+        self._report_count = report_count
         self._warned_s: dict[str, float] = {}
 
     def update(self, problems: Problems) -> None:
+        self._report_count(len(problems))
         now_s = time.monotonic()
         self._warned_s = {
             path: then_s

@@ -27,7 +27,7 @@ from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, 
 from .file_rows import GZIP_MAGIC, RowBlock
 from .files_formats import Format, format_of
 from .files_pattern import FilePattern, path_text
-from .files_problems import Problems, ProblemWarnings, log, noting_problem
+from .files_problems import DamagedFileError, Problems, ProblemWarnings, log, noting_problem
 
 CHUNK_ROWS: Final = 2_000
 CHUNK_BYTES: Final = 2**20
@@ -38,6 +38,7 @@ OPEN_LINE_FACTOR: Final = 5
 FORGET_MS: Final = 30 * 86_400_000
 DIAGNOSED_FILES: Final = 20
 _POLL_S: Final = 0.5
+_DAMAGE_CODES: Final = "INVALID_RECORD", "LINE_TOO_LONG"
 
 Chunks = Generator[Chunk[Any, Any], None, None]
 
@@ -70,6 +71,7 @@ class Position(msgspec.Struct, frozen=True):
     """A stored format; its name is the file's absolute path.
 
     digest: SHA-256 of the rows that were read, each with an LF. gone_ms: since when the file is missing.
+    damaged: the file's stamp when its damage was reported as a bad row.
     """
 
     stamp: Stamp
@@ -77,6 +79,7 @@ class Position(msgspec.Struct, frozen=True):
     digest: str
     is_done: bool
     gone_ms: int | None = None
+    damaged: Stamp | None = None
 
 
 class _FileChangedError(Exception):
@@ -89,15 +92,16 @@ class FolderReader:
     def __init__(self, reading: Reading, run: SourceRun) -> None:
         self._reading = reading
         self._wait = run.wait
+        self._warnings = ProblemWarnings(run.report_unreadable)
         self._positions = msgspec.convert(dict(run.positions), dict[str, Position])
         self._seen: dict[str, tuple[Stamp | None, float]] = {}
         """Each file's stamp, None if it is missing, and since when it has been so."""
         self._cut_off: dict[str, Stamp] = {}
+        self._names_by_digest = {one.digest: name for name, one in self._positions.items()}
         self._has_ended = False
 
     def chunks(self) -> Chunks:
         """Read new and changed files in the order of their names, for ever."""
-        warnings = ProblemWarnings()
         while True:
             problems: Problems = {}
             listed = self._reading.pattern.find(problems)
@@ -118,7 +122,7 @@ class FolderReader:
                         open(path, "rb") as file,
                     ):
                         yield from self._read_checked(file, name, stamp, moved)
-            warnings.update(problems)
+            self._warnings.update(self._content_problems() | problems)
             has_all = not (self._has_ended or problems) and self._has_read_all()
             self._has_ended |= has_all
             yield Chunk(positions=self._note_missing(missing), ends_history=has_all)
@@ -152,9 +156,22 @@ class FolderReader:
             for bad in bad_rows[:1]:
                 yield Diagnosis("warning", f"{bad.place}: {bad.error}", "such rows follow on_error")
 
+    def _content_problems(self) -> Problems:
+        damaged = {name: one.damaged for name, one in self._positions.items() if one.damaged}
+        return {
+            name: reason
+            for stamps, reason in ((self._cut_off, "it lacks its end"), (damaged, "it is damaged"))
+            for name, stamp in stamps.items()
+            if name in self._seen and self._seen[name][0] == stamp
+        }
+
     def _has_read_all(self) -> bool:
         """Whether a file was read and none is left. It looks again: more may have come meanwhile."""
-        done = {name: one.stamp for name, one in self._positions.items() if one.is_done}
+        done = {
+            name: one.damaged or one.stamp
+            for name, one in self._positions.items()
+            if one.is_done or one.damaged
+        }
         return bool(done) and all(
             done.get(name := path_text(path)) == Stamp.of(status)
             or (not status.st_size and name in self._seen and self._has_settled(name))
@@ -178,6 +195,8 @@ class FolderReader:
 
     def _is_due(self, name: str, stamp: Stamp) -> bool:
         known = self._positions.get(name)
+        if known is not None and known.damaged == stamp:
+            return False
         if known is not None and known.stamp == stamp and known.gone_ms is None:
             return not known.is_done and self._cut_off.get(name) != stamp
         return stamp.size > 0 and self._cut_off.get(name) != stamp and self._has_settled(name)
@@ -193,6 +212,7 @@ class FolderReader:
                     log.warning("%s is gone, and only %d of its rows were read", name, known.rows)
             elif now_ms - known.gone_ms > FORGET_MS:
                 changes[name] = None
+                self._names_by_digest.pop(known.digest, None)
         return self._stored(changes)
 
     def _stored(self, changes: dict[str, Position | None]) -> dict[str, Any]:
@@ -225,12 +245,18 @@ class FolderReader:
                 yield from self._read(_OpenFile(self._reading, file, name, form, stamp), moved)
         except EOFError:
             self._cut_off[name] = stamp
-            log.warning("%s lacks its end; the rest is read when the file is complete", name)
+        except DamagedFileError as error:
+            unread = Position(stamp, 0, hashlib.sha256().hexdigest(), is_done=False)
+            position = replace(self._positions.get(name, unread), damaged=stamp)
+            bad = BadRow(error, f"{name}, after {position.rows:,} rows", name.encode())
+            yield Chunk(positions=self._stored({name: position}), bad_rows=[bad])
 
     def _read(self, file: _OpenFile, moved: list[str]) -> Chunks:
         """`moved`: the names whose files may have been renamed."""
         name, changes = file.name, dict[str, Position | None]()
         known = self._positions.get(name)
+        if known is not None and known.damaged and not known.rows:
+            known = None
         if name in moved:
             moved.remove(name)
         if known is not None and (yield from file.skip(known)):
@@ -245,6 +271,13 @@ class FolderReader:
         else:
             for old_name in moved:
                 old = self._positions[old_name]
+                if (
+                    old.rows and old.damaged and old.damaged[:2] == file.stamp[:2]
+                ):  # Its rows cannot be compared.
+                    moved.remove(old_name)
+                    renamed = replace(old, damaged=file.stamp, gone_ms=None)
+                    yield Chunk(positions=self._stored({old_name: None, name: renamed}))
+                    return
                 if _may_be_renamed(old_name, old.stamp, file) and (yield from file.skip(old)):
                     log.info("%s was read as %s", name, old_name)
                     moved.remove(old_name)
@@ -252,13 +285,20 @@ class FolderReader:
                     break
             if known is not None and not changes:
                 log.warning("%s has other rows than before, and is read from its start", name)
+        has_records = False
         while True:
             records, bad_rows, position = file.take()
             stored = self._stored({**changes, name: position})
             yield Chunk(records, stored, bad_rows, has_more=True)
+            has_records |= bool(records)
             if position.is_done:
-                return
+                break
             changes = {}
+        if (
+            has_records
+            and (first := self._names_by_digest.setdefault(position.digest, name)) != name
+        ):
+            log.warning("%s has the same rows as %s, so they are in the topic twice", name, first)
 
 
 class _OpenFile:
@@ -351,7 +391,9 @@ def _explained_errors(file: BinaryIO, name: str, stamp: Stamp) -> Iterator[None]
     except (gzip.BadGzipFile, zlib.error, FlowlogError) as error:
         _check_unchanged(file, stamp)
         if not isinstance(error, FlowlogError):
-            raise ConnectorError(f"{name} is damaged: {error}", hint="replace it") from None
+            raise DamagedFileError(f"{name} is damaged: {error}", hint="replace it") from None
+        if isinstance(error, DamagedFileError) or error.code in _DAMAGE_CODES:
+            raise DamagedFileError(str(error), hint=error.hint) from None
         is_encoding = isinstance(error, EncodingError) and error.__cause__ is not None
         hint = 'name the encoding, as in encoding="cp1252"' if is_encoding else error.hint
         raise ConnectorError(str(error), hint=hint) from None

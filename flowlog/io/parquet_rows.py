@@ -31,6 +31,7 @@ from .file_rows import (
     content_blocks,
     in_stored_form,
 )
+from .files_problems import DamagedFileError
 from .json_rows import is_json
 
 _BATCH_ROWS: Final = 1024
@@ -77,7 +78,7 @@ def _opened(file: BinaryIO, path: str) -> Iterator[Any]:
             file.flush()
         size = os.fstat(file.fileno()).st_size
         if not PARQUET_MAGIC.startswith(os.pread(file.fileno(), 4, 0)):
-            raise ConnectorError(f"{path} is not a Parquet file", hint="remove or replace it")
+            raise DamagedFileError(f"{path} is not a Parquet file", hint="remove or replace it")
         if size < 8 or os.pread(file.fileno(), 4, size - 4) != PARQUET_MAGIC:
             raise EOFError("the Parquet file lacks its end")
         try:
@@ -92,7 +93,7 @@ def _opened(file: BinaryIO, path: str) -> Iterator[Any]:
         except (pa.ArrowException, OSError) as error:
             if getattr(error, "errno", None):  # The disk's errors are retried.
                 raise
-            raise ConnectorError(f"{path} is damaged: {error}", hint="replace it") from None
+            raise DamagedFileError(f"{path} is damaged: {error}", hint="replace it") from None
 
 
 class _PythonBatch:

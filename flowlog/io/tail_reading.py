@@ -43,18 +43,18 @@ class Follower:
     def __init__(self, following: Following, run: SourceRun) -> None:
         self._following = following
         self._wait = run.wait
+        self._warnings = ProblemWarnings(run.report_unreadable)
         self._tracker = LogTracker(following.pattern, following.rotated, run.positions)
         self._read_to_end: dict[str, tuple[object, bool]] = {}
 
     def chunks(self) -> Chunks:
         """Read the lines as they come, for ever."""
-        warnings = ProblemWarnings()
         with closing(self._tracker) as tracker:
             while True:
                 with suppress(FileMovedError):
                     tracker.scan(starts_at_end=self._following.starts_at_end)
                     yield from self._read_all()
-                    warnings.update(tracker.problems())
+                    self._warnings.update(tracker.problems())
                 yield Chunk(positions=tracker.take_changes())
                 self._wait(_POLL_S)
 

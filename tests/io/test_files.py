@@ -197,9 +197,6 @@ def test_a_bad_line_of_json_is_a_bad_row(folder):
         ("a.jsonl", lambda: b'{"nr": 1}\n' * 10, "none of the first 10 rows fits"),
         ("a.csv", lambda: b"number\n" + b"x\n" * 10, r"a\.csv:2: 'x' in column 'number'"),
         ("a.parquet", lambda: parquet_of(nr=[1]), "no column 'number'"),
-        ("a.parquet", lambda: b"number\n1\n", "not a Parquet file"),
-        ("a.parquet", lambda: b"PAR1 something PAR1", "damaged"),
-        ("a.csv.gz", lambda: content("a.csv.gz", [1])[:-8] + bytes(8), "damaged"),
         ("a.csv", lambda: b"PK\x03\x04", "workbook"),
         ("a.txt", lambda: b"number\n1\n", "does not give its format"),
     ],
@@ -209,6 +206,44 @@ def test_a_file_that_does_not_fit_stops_the_source_and_can_be_replaced(folder, n
     with pytest.raises(fl.io.ConnectorError, match=message):
         folder.poll()
     assert (folder.records, folder.positions) == ([], {})
+
+
+@pytest.mark.parametrize(
+    ("name", "data"),
+    [
+        ("a.parquet", lambda: b"PAR1 something PAR1"),
+        ("a.parquet", lambda: b"number\n1\n2\n3\n"),
+        ("a.csv.gz", lambda: content("a.csv.gz", [1])[:-8] + bytes(8)),
+        ("a.json", lambda: b'[{"number": 1}, {number}]\n'),
+    ],
+)
+def test_a_damaged_file_is_one_bad_row_and_is_read_once_it_is_replaced(folder, name, data):
+    folder.write(name, data())
+    folder.write("b.csv", [2])
+    for _ in range(2):
+        assert folder.numbers() == [2]
+        assert [bad.raw for bad in folder.bad_rows] == [bytes(folder.path / name)]
+        folder.stop()
+    folder.write(name, b'[{"number": 1}]\n' if name == "a.json" else [1])
+    assert folder.numbers() == [2, 1]
+
+
+def test_a_damaged_file_keeps_its_position_under_a_new_name(folder):
+    folder.write("a.csv.gz", range(5))
+    folder.poll()
+    folder.write("a.csv.gz", content("a.csv.gz", range(7))[:-8] + bytes(8))
+    folder.poll()
+    (folder.path / "a.csv.gz").rename(folder.path / "b.csv.gz")
+    folder.poll()
+    folder.write("b.csv.gz", range(7))
+    assert (folder.numbers(), len(folder.bad_rows)) == (list(range(7)), 1)
+
+
+def test_a_copy_is_read_with_a_warning(folder, caplog):
+    for name, numbers in ("a.csv", [1]), ("b.csv", [2]), ("c.csv", [1]):
+        folder.write(name, numbers)
+    assert folder.numbers() == [1, 2, 1]
+    assert caplog.text.count("has the same rows") == 1
 
 
 def test_parquet_columns_become_the_fields_types(tmp_path):

@@ -1,7 +1,8 @@
 """A file that cannot be read stops only itself, and `diagnose` names it."""
 
 import gzip
-from dataclasses import dataclass
+from contextlib import closing
+from dataclasses import dataclass, replace
 from functools import partial
 
 import pytest
@@ -10,6 +11,7 @@ import flowlog as fl
 from tests.io.driving import Driver
 from tests.io.permissions import without_privileges
 from tests.io.rotating import append
+from tests.io.seeded_disk import SeededDisk
 
 RUN = fl.io.SourceRun(app="a", name="s", positions={}, wait=lambda seconds: None)
 each_source = pytest.mark.parametrize(
@@ -49,15 +51,34 @@ def test_the_others_go_on_and_it_is_read_once_it_can_be(tmp_path, source, closed
     driver.stop()
 
 
-def test_a_position_waits_for_a_rotated_file_that_cannot_be_read(tmp_path, monkeypatch):
+@each_source
+def test_they_are_counted_for_the_metric(tmp_path, source):
+    append(path := tmp_path / "a.jsonl", "1\n")
+    counts = []
+    run = replace(RUN, report_unreadable=counts.append)
+    with without_privileges(), closing(source(path, value=int).read(run)) as chunks:
+        for mode, count in (0, 1), (0o644, 0):
+            path.chmod(mode)
+            for _ in range(3):
+                next(chunks)
+            assert counts[-1] == count
+
+
+def test_a_position_waits_for_a_rotated_file_that_cannot_be_read(tmp_path, monkeypatch, request):
+    disk = SeededDisk(tmp_path, monkeypatch)
+    request.addfinalizer(disk.close)
     monkeypatch.setattr("flowlog.io.tail_tracking.REPLACED_KEEP_S", 0)
     driver = Driver(fl.io.tail(log := tmp_path / "app.log"))
     append(log, "a\n")
+    disk.tick()
     poll(driver)
     driver.stop()
     append(packed := tmp_path / "app.log.2.gz", gzip.compress(b"a\nb\n"))
+    disk.tick()
     append(plain := tmp_path / "app.log.1", "c\n")
+    disk.tick()
     log.write_text("d\n")
+    disk.tick()
     for mode, lines in (0, "ad"), (0o644, "abcd"):
         packed.chmod(mode)
         plain.chmod(mode)

@@ -36,6 +36,7 @@ def worker_metrics() -> list[Metric]:
                 topic="",
                 group="",
                 held_bytes=0,
+                unreadable=0,
             ),
         ),
     )

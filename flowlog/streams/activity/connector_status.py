@@ -18,6 +18,7 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     error: why it is retrying or has failed.
     failing_s: for how long it has failed again and again without moving a record.
     held_bytes: the log that the other system keeps for a source, as the source last reported it.
+    unreadable: how many files or other items a source cannot read now.
     """
 
     name: str
@@ -34,6 +35,7 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     error: str = ""
     failing_s: float = 0.0
     held_bytes: int | None = None
+    unreadable: int | None = None
 
 
 def member_client_id(app: str, address: str) -> str:

@@ -145,6 +145,8 @@ class SourceRun:
         until the position "snapshot" is committed. The worker deletes the keys that the snapshot lacks.
     report_held_bytes: call it now and then with the size of the log that the other system keeps for
         this source, such as the WAL behind a replication slot. It sets a metric.
+    report_unreadable: call it with the number of files or other items that the source has to leave
+        unread for now. It sets a metric.
     """
 
     app: str
@@ -155,6 +157,7 @@ class SourceRun:
     serve: Callable[[ASGIApp], AbstractContextManager[object]] = nullcontext
     is_resync: bool = False
     report_held_bytes: Callable[[int], object] = lambda size: None
+    report_unreadable: Callable[[int], object] = lambda count: None
 
 
 @runtime_checkable

@@ -57,6 +57,10 @@ class HistoryEnded(ConnectorEvent, frozen=True):
     """A source with `history=True` has written all of its history."""
 
 
+class SnapshotWritten(ConnectorEvent, frozen=True):
+    """The topic has rows of its source's snapshot. This outlasts the source's positions."""
+
+
 class SourceResync(ConnectorEvent, frozen=True):
     """Asks a source for a new snapshot; or, without a `request` id, to go on after its removal."""
 
@@ -73,7 +77,13 @@ class ConnectorRemoved(ConnectorEvent, frozen=True):
 
 E = TypeVar("E", bound=ConnectorEvent)
 _EVENTS: Any = (
-    SinkMoved | SinkReplay | ResultsRepeated | HistoryEnded | SourceResync | ConnectorRemoved
+    SinkMoved
+    | SinkReplay
+    | ResultsRepeated
+    | HistoryEnded
+    | SnapshotWritten
+    | SourceResync
+    | ConnectorRemoved
 )
 
 

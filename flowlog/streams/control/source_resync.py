@@ -32,10 +32,13 @@ class SnapshotProgress(msgspec.Struct, frozen=True):
     """Stored at `RESYNC_POSITION`: the last request that the source has begun.
 
     starts: by partition, where its snapshot begins; None once the vanished keys are deleted.
+    mark: the value of a header in the snapshot's records. count: how many of those are committed.
     """
 
     request: str = ""
     starts: dict[int, int] | None = None
+    mark: str = ""
+    count: int = 0
 
 
 def progress_in(positions: Mapping[str, Any]) -> SnapshotProgress:

@@ -1,5 +1,7 @@
 """A source's resync, the removal of connectors, and connectors that get nothing done."""
 
+import gzip
+import sys
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,6 +12,7 @@ import flowlog as fl
 from flowlog.streams.control.change_plan import doubts
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.connectors import resnapshot
 from tests.streams.simulation import commands
 from tests.streams.simulation.mirror import Mirror
 
@@ -46,6 +49,54 @@ def test_a_bad_row_of_the_snapshot_has_not_vanished(mirror):
         mirror.run(commands.resync_source(mirror.app, "rows"))
         mirror.work()
         assert mirror.sinks["copy"].table == expected
+
+
+@pytest.mark.parametrize("call", ["end_offsets", "offset_ranges"])
+def test_a_resync_does_not_trust_the_end_offsets_of_a_deposed_leader(mirror, monkeypatch, call):
+    admin_type, parts = type(mirror.admin), mirror.admin.partitions(["rows"])
+    ask = getattr(admin_type, call)
+    stale = [ask(mirror.admin, parts)]
+    mirror.work(d=4)
+
+    def answer(admin, parts):
+        is_resync = sys._getframe(1).f_globals["__name__"] == resnapshot.__name__
+        return stale.pop() if stale and is_resync else ask(admin, parts)
+
+    monkeypatch.setattr(admin_type, call, answer)
+    del mirror.upstream.rows["d"]
+    mirror.run(commands.resync_source(mirror.app, "rows"))
+    mirror.work()
+    assert not stale
+    assert [key for key, value in mirror.sinks["copy"].rows if value is None] == ["d"]
+
+
+def test_the_snapshot_after_deleted_positions_removes_vanished_rows(mirror):
+    mirror.stop()
+    del mirror.upstream.rows["b"]
+    mirror.cluster.delete_topic("mirror-rows-positions")
+    mirror.work()
+    assert mirror.sinks["copy"].table == {"a": 1, "c": 3}
+
+
+@pytest.mark.parametrize("on_error", [fl.dlq(), "skip", "stop"])
+def test_a_damaged_file_follows_on_error_and_is_counted(tmp_path, on_error):
+    class Importer(Mirror):
+        def version(self, number):
+            app = fl.App("mirror", on_error=on_error)
+            files = fl.io.files(tmp_path, value=int, settle="0s")
+            app.source("rows", files).to(self.sinks["archive"])
+            return app
+
+    (tmp_path / "a.jsonl.gz").write_bytes(gzip.compress(b"1\n")[:-8] + bytes(8))
+    (tmp_path / "b.jsonl").write_text("2\n")
+    with Importer() as importer:
+        if on_error == "stop":
+            assert hint_of_stop(importer, "is damaged") == "replace it"
+            return
+        importer.work()
+        status = importer.statuses()["rows"]
+        assert (status.unreadable, status.skipped + status.dead_letters) == (1, 1)
+        assert importer.sinks["archive"].values == [2]
 
 
 def test_a_resync_after_an_erasure_needs_a_confirmation(mirror):

@@ -42,6 +42,8 @@ def set_aside(
     reason = reason_of(bad.error)
     text, policy = f"{connector.app}/{connector.name} at {bad.place}: {reason}", connector.on_error
     if policy == STOP:
+        if isinstance(bad.error, ConnectorError):  # It has its own hint.
+            raise bad.error
         raise ProcessingError(text) from bad.error
     if not isinstance(policy, Dlq):
         log.warning("skipped: %s", text)

@@ -1,7 +1,7 @@
 """Carries out `flowlog source resync`: a new snapshot, then deletes for the keys that it lacked.
 
 Its progress is among the source's positions, so it commits with the records. A key has vanished if its
-last record is older than the snapshot. See docs/decisions/0131-source-resync.md.
+last record lacks the snapshot's mark. See docs/decisions/0131-source-resync.md.
 """
 
 from __future__ import annotations
@@ -11,16 +11,20 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from typing import Any, Final
+from uuid import uuid4
 
 import msgspec
 
 from flowlog.base.text_values import plural
 from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.offsets import OffsetRange
 from flowlog.streams.connectors.protocols import BadRow
-from flowlog.streams.control.connector_log import ConnectorLog
+from flowlog.streams.control.connector_log import ConnectorLog, SnapshotWritten
 from flowlog.streams.control.connector_runs import RUNTIME_POSITION, own_positions
+from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.source_resync import RESYNC_POSITION, SnapshotProgress, progress_in
-from flowlog.streams.ports import CommitRefusedError, Output, Work
+from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.topology.connectors import DeclaredSource
 
 from .turn import Turn
@@ -28,6 +32,7 @@ from .turn import Turn
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
 DELETES_PER_COMMIT: Final = 10_000
+MARK_HEADER: Final = "flowlog-resync"
 _SPARED: Final = RUNTIME_POSITION + "spared "
 """Followed by the key of a bad row. That row exists, although the snapshot has no record of it."""
 
@@ -48,19 +53,28 @@ class Resnapshot:
         self._output, self._commit = output, commit
         self._progress = SnapshotProgress()
         self._spared: set[str] = set()
+        self._unwritten_event: SnapshotWritten | None = None
 
     @property
     def is_running(self) -> bool:
         return self._progress.starts is not None
 
     def start(self, stored: Mapping[str, Any]) -> dict[str, Any]:
-        """Begin a resync if one was asked for. Return the positions that the source starts from."""
+        """Begin a resync if one is due. Return the positions that the source starts from."""
         admin, self._progress = self._turn.admin, progress_in(stored)
-        if not (request := self._new_request()):
+        has_lost_positions, topic = False, self._source.name
+        if self._source.info.has_snapshot:
+            topic_id = ids_of(admin, [topic])[topic]
+            if self._events.find(SnapshotWritten, topic, topic_id):
+                has_lost_positions = not stored
+            else:  # Any records in the topic are another writer's, so their keys stay.
+                self._unwritten_event = SnapshotWritten(topic, topic_id, {})
+        if not ((request := self._new_request()) or has_lost_positions):
             self._spared = {name for name in stored if name.startswith(_SPARED)}
             return own_positions(stored)
         ends = admin.end_offsets(admin.partitions([self._source.name]))
-        self._progress = SnapshotProgress(request, {part.number: at for part, at in ends.items()})
+        starts = {part.number: at for part, at in ends.items()}
+        self._progress = SnapshotProgress(request, starts, uuid4().hex[:8])
         self._commit({**dict.fromkeys(stored), RESYNC_POSITION: self._progress})
         log.info("source %s takes a new snapshot", self._source.name)
         return {}
@@ -77,11 +91,37 @@ class Resnapshot:
             request if self._source.info.has_snapshot and request != self._progress.request else ""
         )
 
-    def spare(self, bad_rows: Iterable[BadRow]) -> dict[str, bool]:
-        """The positions that keep the keys of these rows from being deleted."""
-        names = [_SPARED + x.key.hex() for x in bad_rows if self.is_running and x.key is not None]
+    def note_written(self) -> None:
+        """Record, once, that the source has committed rows."""
+        if self._unwritten_event is not None:
+            try:
+                self._events.append(self._unwritten_event)
+            except ClientError as error:
+                if is_transient(error):
+                    raise
+                log.warning(
+                    "source %s will not notice if its positions are deleted: %s",
+                    self._source.name,
+                    error,
+                )
+            self._unwritten_event = None
+
+    def marked(self, rows: list[OutRow]) -> list[OutRow]:
+        """The rows, with the snapshot's mark during a resync."""
+        if not self.is_running:
+            return rows
+        mark = MARK_HEADER, self._progress.mark.encode()
+        return [(k, v, ms, [*(headers or ()), mark], rest) for k, v, ms, headers, rest in rows]
+
+    def positions_after(self, sent_count: int, bad_rows: Iterable[BadRow]) -> dict[str, Any]:
+        """The positions that count a chunk's records, and keep its bad rows from being deleted."""
+        if not self.is_running:
+            return {}
+        names = [_SPARED + one.key.hex() for one in bad_rows if one.key is not None]
         self._spared.update(names)
-        return dict.fromkeys(names, True)
+        count = self._progress.count + sent_count
+        self._progress = msgspec.structs.replace(self._progress, count=count)
+        return {**dict.fromkeys(names, True), RESYNC_POSITION: self._progress}
 
     def finish(self) -> Work:
         """Delete the vanished keys, after the snapshot is committed. If the turn ends, the next does."""
@@ -107,24 +147,31 @@ class Resnapshot:
             "CREATE VIEW vanished AS SELECT * FROM last AS old WHERE has_row AND NOT EXISTS"
             " (SELECT 1 FROM last WHERE key = old.key AND has_row AND is_new)"
         )
-        ranges = admin.offset_ranges(admin.partitions([self._source.name]))
+        held = admin.offset_ranges(admin.partitions([self._source.name]))
+        ranges = {
+            part: OffsetRange(one.start, max(one.end, starts.get(part.number, 0)))
+            for part, one in held.items()
+        }
+        expired = sum(max(0, one.start - starts.get(part.number, 0)) for part, one in held.items())
+        unseen, mark = self._progress.count - expired, (MARK_HEADER, self._progress.mark.encode())
         with closing(BoundedReader(admin, ranges, on_deleted=skip_deleted)) as reader:
             while reader.left and not self._turn.is_over:
                 for (_, part), messages in reader.poll().batches.items():
-                    start = starts.get(part, 0)
+                    are_new = [mark in (one.headers() or ()) for one in messages]
+                    unseen -= sum(are_new)
                     rows = (
-                        (
-                            x.key(),
-                            part,
-                            x.timestamp()[1],
-                            x.value() is not None,
-                            x.offset() >= start,
-                        )
-                        for x in messages
-                        if x.key() is not None
+                        (one.key(), part, one.timestamp()[1], one.value() is not None, is_new)
+                        for one, is_new in zip(messages, are_new, strict=True)
+                        if one.key() is not None
                     )
                     keys.executemany("REPLACE INTO last VALUES (?, ?, ?, ?, ?)", rows)
                 yield from self._turn.pause(0)
+        if unseen > 0 and not self._turn.is_over:  # An end offset may be a deposed leader's.
+            raise ConnectionError(
+                f"{self._source.name} does not show {plural(unseen, 'record')} of the snapshot, so no"
+                " key is deleted yet. If this lasts, raise the topic's min.compaction.lag.ms above"
+                " the time that a snapshot takes, and run flowlog source resync again"
+            )
         spared = ([bytes.fromhex(name.removeprefix(_SPARED))] for name in self._spared)
         keys.executemany("DELETE FROM last WHERE key = ?", spared)
 

@@ -135,6 +135,7 @@ class _ConnectorLoop:
     def run(self, transport: Transport, client_id: str, stop: threading.Event) -> Work:
         admin, seat = transport.open_admin(), None
         self.status.state, self.status.held_bytes = "standby", None
+        self.status.unreadable = None
         try:
             while not stop.is_set():
                 try:
@@ -164,6 +165,7 @@ class _ConnectorLoop:
             return
         if turn.seat is not None and not turn.seat.partitions:
             status.state, status.error, status.held_bytes = "standby", "", None
+            status.unreadable = None
             yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
             yield from run_sink(connector, turn, status)

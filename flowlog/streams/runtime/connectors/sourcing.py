@@ -147,6 +147,7 @@ class _SourceWriter:
             serve=endpoint.serve,
             is_resync=self._resync.is_running,
             report_held_bytes=partial(setattr, self._status, "held_bytes"),
+            report_unreadable=partial(setattr, self._status, "unreadable"),
         )
         types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:
@@ -160,6 +161,8 @@ class _SourceWriter:
                 has_snapshot = (
                     SNAPSHOT_POSITION in positions or SNAPSHOT_POSITION in chunk.positions
                 )
+                if has_snapshot or self._status.records:
+                    self._resync.note_written()
                 if chunk.ends_history or (source.info.has_snapshot and has_snapshot):
                     self._end_history()
                 if self._resync.is_running and has_snapshot:
@@ -187,7 +190,7 @@ class _SourceWriter:
             return
         self._opened_s = self._opened_s or self._turn.clock.monotonic_s()
         bad_rows = list(chunk.bad_rows)
-        rows = self._encoded(chunk, bad_rows)
+        rows = self._resync.marked(self._encoded(chunk, bad_rows))
         refused = self._output.send(self._source.name, rows)
         for error, row in refused:
             if not isinstance(error, _ROW_ERRORS):  # A broker may not know the topic yet.
@@ -195,7 +198,8 @@ class _SourceWriter:
             bad_rows.append(BadRow(error, _place(chunk, row[0]), row[1], row[0]))
         for bad in bad_rows:
             set_aside(self._source, bad, self._output)
-        self._positions.send({**chunk.positions, **self._resync.spare(bad_rows)})
+        of_resync = self._resync.positions_after(len(rows) - len(refused), bad_rows)
+        self._positions.send({**chunk.positions, **of_resync})
         self._record_count += len(rows) - len(refused)
         self._bad_count += len(bad_rows)
 

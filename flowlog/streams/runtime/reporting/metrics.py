@@ -139,6 +139,12 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         {(one.name,): one.held_bytes for one in report.connectors if one.held_bytes is not None},
     )
     yield (
+        "connector_unreadable_items",
+        "The files, folders or other items that a source cannot read. The worker's log names them.",
+        ("connector",),
+        {(one.name,): one.unreadable for one in report.connectors if one.unreadable is not None},
+    )
+    yield (
         "inactive_version",
         "1 for the group of each version that is not live: building, held, kept or replaced.",
         ("group", "state"),
