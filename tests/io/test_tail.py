@@ -241,6 +241,20 @@ def test_a_log_that_was_copied_twice_goes_on_in_the_longer_copy(log_in):
     assert log.poll() == ["a", "b", "c"]
 
 
+def test_a_linked_log_rotates_beside_its_target_while_no_worker_runs(log_in, tmp_path):
+    (pod := tmp_path / "pods" / "web").mkdir(parents=True)
+    log = log_in()
+    log.path.symlink_to(pod / "0.log")
+    log.write("a\n")
+    log.poll()
+    log.stop()
+    for day in "12":
+        log.write(f"{day}\n")
+        (pod / "0.log").rename(pod / f"0.log.2026120{day}-120000")
+    log.write("z\n")
+    assert log.poll() == ["a", "1", "2", "z"]
+
+
 def test_a_link_may_lead_to_a_new_file_each_day(log_in, tmp_path):
     log = log_in("app.log")
     for day in "123":
