@@ -142,12 +142,20 @@ def test_kills_lose_nothing(server, records, kills):
 @pytest.mark.parametrize("version", ["5", "3.1.1"])
 def test_the_source_keeps_the_rules_of_the_kit(server, version):
     source = fl.io.mqtt(server.url, "a", value=Numbered, version=version)
+
+    def had_session():
+        """Asking creates a session, which the clean connection removes."""
+        found = []
+        for is_clean in False, True:
+            with closing(MqttLink(source, "flowlog-check-numbers", is_clean=is_clean)) as link:
+                found.append(link.connect())
+        return found[0]
+
     fl.testing.check_source_rules(
         source,
+        footprint=had_session,
         feed=lambda numbers: publish(server, *(("a", json.dumps({"number": n})) for n in numbers)),
         feed_bad=lambda: publish(server, ("a", "bad")),
         target=server,
         timeout="2m",
     )
-    with closing(MqttLink(source, "flowlog-check-numbers")) as link:
-        assert not link.connect()

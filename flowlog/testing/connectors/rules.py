@@ -168,7 +168,8 @@ def _harmless(
         for resource in list(resources()):
             resource.remove()
             resource.remove()  # A command may be repeated after a kill.
-        _require(not resources(), "resources are still listed after their removal")
+        if footprint is None:  # A source that cannot ask its server lists what its positions name.
+            _require(not resources(), "resources are still listed after their removal")
         _require(look() == before, f"the removal has left {look()!r}")
 
 
