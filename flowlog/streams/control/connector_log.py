@@ -74,6 +74,10 @@ class HistoryEnded(ConnectorEvent, frozen=True):
     """A source with `history=True` has written all of its history."""
 
 
+class SnapshotWritten(ConnectorEvent, frozen=True):
+    """The topic has rows of its source's snapshot. This outlasts the source's positions."""
+
+
 class SourceResync(ConnectorEvent, frozen=True):
     """Asks a source for a new snapshot; or, without a `request` id, to go on after its removal."""
 
@@ -95,6 +99,7 @@ _EVENTS: Any = (
     | RowsInDoubt
     | ResultsRepeated
     | HistoryEnded
+    | SnapshotWritten
     | SourceResync
     | ConnectorRemoved
 )
