@@ -50,6 +50,27 @@ def take_suffixed(
 def murmur2(key: bytes, /) -> int:
     """The unsigned hash of Kafka's default partitioner."""
 
+def running_max(times: Iterable[int], clock_ms: int, /) -> tuple[list[int], int]:
+    """For each time the highest so far, at least `clock_ms`; and the lowest time.
+
+    Like `group_rows`, it raises ValueError unless each time is an int of at most 60 bits.
+    """
+
+def group_rows(
+    keys: Iterable[bytes | None],
+    times: Iterable[int],
+    clocks: Iterable[int],
+    grid: tuple[int, int, int, int],
+    columns: tuple[Iterable[Any], ...],
+    /,
+) -> tuple[tuple[tuple[Any, ...], ...], list[int]]:
+    """The groups by key and pane, in the order of their first rows; and the indexes of rows in none.
+
+    `grid` has the length of a pane (0: no windows) and the windows' `size_ms`, `every_ms` and
+    `wait_ms`. A row is in no group if it has no key, its time is negative, or its clock has closed
+    one of its windows. `flowlog.streams.operators.column_batch.Group` describes a group.
+    """
+
 def check_records(header: Buffer, body: Buffer, /) -> tuple[int, int, int]:
     """Check a producer's records, whose offset deltas count from 0.
 

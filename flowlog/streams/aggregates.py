@@ -1,8 +1,8 @@
 """Aggregates by name: `fl.agg(n=fl.count(), mean=fl.mean("ms"), p95=fl.quantile("ms", 0.95))`.
 
 An aggregation's state is plain data; its result is computed from the state when it is emitted or
-queried. One function is generated for all columns, so that a record costs one call. The source text
-is our own template; the only user input in it is field names.
+queried. One function is generated for all columns, so that a record costs one call, and another for
+all records of a key in a batch. The source text is our own template; the only user input in it is field names.
 
 Columns share state where they can, as two quantiles of one field do. But each result comes from a
 single state field, so that a column added to a running table never combines a new field with an
@@ -21,9 +21,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal
-from functools import partial
+from functools import partial, reduce
 from math import ceil, log
-from operator import attrgetter, itemgetter
+from operator import add, attrgetter, itemgetter
 from types import GenericAlias, UnionType
 from typing import Any, Final, Generic, NoReturn, TypeVar, overload
 
@@ -38,6 +38,8 @@ from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.serde import Serde
 
 from . import sketches
+from .column_functions import column_function
+from .operators.group_fold import GroupFold, GroupInput
 from .records import UNSET
 from .serdes.exact import atoms_of, proof_for
 from .serdes.packed import packer, unpacker
@@ -205,6 +207,7 @@ class ReadyAggregation:
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
     needs_a_value: the columns that the result class cannot hold once all values are subtracted.
+    in_groups: None unless it can take its values from columns.
     """
 
     state_serde: Serde[Any]
@@ -219,6 +222,7 @@ class ReadyAggregation:
     needs_order: bool
     cannot_undo: tuple[str, ...]
     needs_a_value: tuple[str, ...]
+    in_groups: GroupFold | None
     _subtract: Callable[[Any, Any], Any]
 
     def undo(self, table: str) -> Callable[[Any, Any], Any]:
@@ -247,6 +251,9 @@ class _Part:
 
     In the lines, `s` is the state, and `a` and `b` are states to be merged; {x} is the value of the
     field, {p} this part's name. Compute lines may raise; store lines must not.
+
+    The group lines take {x}s, a list of values that is not empty. Without `group_store`, `store` applies.
+    `best`: for a minimum or maximum, finds the only value of such a list that matters.
     """
 
     type: Any
@@ -256,6 +263,10 @@ class _Part:
     merge: str = ""
     undo_compute: str = ""
     undo_store: str = ""
+    group_compute: str = ""
+    group_store: str = ""
+    best: Callable[[list[Any]], Any] | None = None
+    needs_records: bool = False
     is_exact: bool = True
 
 
@@ -277,6 +288,7 @@ class _Generator:
         self._constants: dict[str, Any] = {
             "INFINITIES": (float("inf"), float("-inf")),
             "refuse_undo": _refuse_undo,
+            "add_in_order": partial(reduce, add),  # From Python 3.12, `sum` rounds differently.
         }
         self._reads: dict[Of, tuple[str, Any]] = {}
         self._generic_fields: set[str] = set()
@@ -322,8 +334,21 @@ class _Generator:
                 if column.kind not in _UNDOABLE
             ),
             needs_a_value=self._needs_a_value(),
+            in_groups=self._in_groups(functions["update_group"]),
             _subtract=functions["subtract"],
         )
+
+    def _in_groups(self, update: Callable[..., Any]) -> GroupFold | None:
+        inputs = []
+        for of, (x, kind) in self._reads.items():
+            if (function := column_function(of, self._value_type)) is None:
+                return None
+            parts = [part for _, part, read in self._parts.values() if read == x]
+            bests = tuple(part.best for part in parts if part.best)
+            needs_records = any(part.needs_records for part in parts)
+            inputs.append(GroupInput(function, _atoms(kind), proof_for(kind), bests, needs_records))
+        keeps_extremes = all(part.best for _, part, _ in self._parts.values())
+        return GroupFold(update, inputs, keeps_extremes)
 
     def _needs_a_value(self) -> tuple[str, ...]:
         """The columns that are None for no values, although the result class does not allow that."""
@@ -498,6 +523,7 @@ class _Generator:
         lines = [f"def make({', '.join(self._constants)}):"]
         lines += _function("update(s, v)", self._update_lines("compute", "store"), "s")
         lines += _function("subtract(s, v)", self._update_lines("undo_compute", "undo_store"), "s")
+        lines += _function("update_group(s, group)", self._group_lines(), "s")
         lines += _function("merge(a, b)", self._merge_lines(), "a")
         lines += _function("result(s)", [], result)
         lines += ["    def checked(init, check):"]
@@ -517,7 +543,7 @@ class _Generator:
         tests = ["True"]
         for x, kind in self._reads.values():
             if x in kept:
-                atoms = atoms_of(int | float | str | bool if kind is Any else _stored(kind))
+                atoms = _atoms(kind)
                 self._constants[f"fits_{x}"] = atoms or proof_for(kind)
                 fits = f"type({x}) in fits_{x}" if atoms else f"fits_{x}({x})"
                 tests.append(f"({fits} or {x} is None)")
@@ -539,6 +565,21 @@ class _Generator:
                 else:
                     yield from code.splitlines()
 
+    def _group_lines(self) -> Iterator[str]:
+        """Like `_update_lines`, for a group with the columns of `GroupFold.columns`."""
+        parts, names = self._parts.values(), ["_", "_", "_", "size"]
+        for x, _ in self._reads.values():
+            needs_records = any(part.needs_records and read == x for _, part, read in parts)
+            names += [f"{x}s", f"{x}_records"] if needs_records else [f"{x}s"]
+        yield f"{', '.join(names)} = group"
+        steps = [(name, part.group_compute, x) for name, part, x in parts]
+        steps += [(name, part.group_store or part.store, x) for name, part, x in parts]
+        for name, code, x in steps:
+            if code:
+                yield f"if {x}s:" if x else "if size:"
+                lines = code.format(p=name, x=x, n=f"len({x}s)" if x else "size").splitlines()
+                yield from ("    " + line for line in lines)
+
     def _merge_lines(self) -> Iterator[str]:
         for name, part, _ in self._parts.values():
             yield from part.merge.format(p=name).splitlines()
@@ -552,7 +593,7 @@ def _function(head: str, body: Iterator[str] | list[str], result: str) -> list[s
     ]
 
 
-_COUNT: Final = _Part(int, 0, store="s.{p} += 1", merge="a.{p} += b.{p}", undo_store="s.{p} -= 1")
+_COUNT: Final = _Part(int, 0, store="s.{p} += 1", merge="a.{p} += b.{p}", undo_store="s.{p} -= 1", group_store="s.{p} += {n}")
 _BINS: Final = _Part(
     dict[int, int],
     {},
@@ -562,6 +603,8 @@ _BINS: Final = _Part(
     merge="for k, n in b.{p}.items(): a.{p}[k] = a.{p}.get(k, 0) + n",
     undo_compute="try: {p} = bin_of({x})\nexcept Exception: refuse_{p}({x})",
     undo_store="s.{p}[{p}] = s.{p}.get({p}, 0) - 1\nif s.{p}[{p}] == 0: del s.{p}[{p}]",
+    group_compute="{p} = [ceil(log(k) * per_log) + MIDDLE if k > 0 else bin_of(k) for k in {x}s]",
+    group_store="for k in {p}: s.{p}[k] = s.{p}.get(k, 0) + 1",
 )
 _REGISTERS: Final = _Part(
     sketches.Registers,
@@ -569,6 +612,8 @@ _REGISTERS: Final = _Part(
     compute="{p} = sketches.register_of({x})",
     store="s.{p} = sketches.with_rank(s.{p}, *{p})",
     merge="a.{p} = sketches.merge_registers(a.{p}, b.{p})",
+    group_compute="{p} = list(map(sketches.register_of, {x}s))",
+    group_store="for k in {p}: s.{p} = sketches.with_rank(s.{p}, *k)",
 )
 _CHECK_FINITE: Final = "if {x} != {x} or {x} in INFINITIES: refuse_undo({p!r}, {x})\n"
 _SCORES: Final = (int, float, Decimal, tuple, time, *_TEXT, *_TIMES)
@@ -599,6 +644,19 @@ def _stored(kind: Any) -> Any:
     return int | float if kind is int else kind
 
 
+def _atoms(kind: Any) -> frozenset[type] | None:
+    """The classes of the values that can be stored without a check."""
+    return atoms_of(int | float | str | bool if kind is Any else _stored(kind))
+
+
+def _sum_lines(start: str, *, is_whole: bool) -> str:
+    """Sets {p} to the sum of a group."""
+    in_order = "{p} = add_in_order({x}s, " + start + ")"
+    if not is_whole:
+        return in_order
+    return "{p} = sum({x}s, " + start + ")\nif type({p}) is float: " + in_order
+
+
 def _sum(kind: Any) -> _Part:
     is_whole = kind in (int, bool)
     return _Part(
@@ -609,6 +667,7 @@ def _sum(kind: Any) -> _Part:
         merge="a.{p} += b.{p}",
         undo_compute=_CHECK_FINITE + "{p} = s.{p} - {x}",
         undo_store="s.{p} = {p}",
+        group_compute=_sum_lines("s.{p}", is_whole=is_whole),
         is_exact=is_whole,  # adding fractions in another order gives another last digit
     )
 
@@ -625,6 +684,8 @@ def _mean(kind: Any) -> _Part:
         merge="a.{p} = a.{p}[0] + b.{p}[0], a.{p}[1] + b.{p}[1]",
         undo_compute=_CHECK_FINITE + "{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
         undo_store="s.{p} = {p}",
+        group_compute=_sum_lines("s.{p}[1]", is_whole=total.is_exact),
+        group_store="s.{p} = s.{p}[0] + {n}, {p}",
         is_exact=total.is_exact,
     )
 
@@ -648,12 +709,16 @@ def _one(which: str, kind: Any) -> _Part:
     new = better.format("{x}", "s.{p}")
     later = better.format("b.{p}", "a.{p}")
     counts = "{x} == {x}" if which in ("min", "max") else "True"  # A NaN would never be replaced.
+    compute = "{p} = {x} if (" + counts + " if s.{p} is None else " + new + ") else s.{p}"
+    chosen = {"first": "{x}s[0]", "last": "{x}s[-1]"}.get(which, which + "({x}s)")
     return _Part(
         kind if kind is Any else _stored(kind) | None,
         None,
-        compute="{p} = {x} if (" + counts + " if s.{p} is None else " + new + ") else s.{p}",
+        compute=compute,
         store="s.{p} = {p}",
         merge="if b.{p} is not None and (a.{p} is None or " + later + "): a.{p} = b.{p}",
+        group_compute="{x} = " + chosen + "\n" + compute,
+        best=vars(builtins).get(which),
         is_exact=which in ("min", "max"),
     )
 
@@ -666,12 +731,14 @@ def _distinct(kind: Any) -> _Part:
         compute="hash({x})",
         store="s.{p}.add({x})",
         merge="a.{p} |= b.{p}",
+        group_compute="hash(tuple({x}s))",
+        group_store="s.{p}.update({x}s)",
     )
 
 
 def _collect(kind: Any) -> _Part:
     kind = _stored(kind)
-    return _Part(list[kind], [], store="s.{p}.append({x})", merge="a.{p} += b.{p}", is_exact=False)
+    return _Part(list[kind], [], store="s.{p}.append({x})", merge="a.{p} += b.{p}", group_store="s.{p} += {x}s", is_exact=False)
 
 
 def _ranking(kind: Any) -> _Part:
@@ -682,6 +749,8 @@ def _ranking(kind: Any) -> _Part:
         compute="{p} = of_{p}.add(s.{p}, {x}, v)",
         store="s.{p} = {p}",
         merge="a.{p} = of_{p}.merge(a.{p}, b.{p})",
+        group_compute="{p} = of_{p}.add_group(s.{p}, {x}s, {x}_records)",
+        needs_records=True,
     )
 
 

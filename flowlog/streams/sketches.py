@@ -9,6 +9,7 @@ the hash are stored formats, so they are defined here; the package `datasketch` 
 
 from __future__ import annotations
 
+from heapq import nlargest
 from bisect import insort
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
@@ -132,6 +133,16 @@ class Top:
         ranking = ranking.copy()
         insort(ranking, (score, self._serde.encode(value)))
         return ranking[-self._size :]
+
+    def add_group(self, ranking: Ranking, scores: list[Any], records: list[Any]) -> Ranking:
+        """Like `add`. Each record is a decoder and its bytes; only the best are decoded."""
+        lowest = nlargest(self._size, scores)[-1]
+        if len(ranking) == self._size:
+            lowest = max(lowest, ranking[0][0])
+        for score, (decode, encoded) in zip(scores, records, strict=True):
+            if score >= lowest:
+                ranking = self.add(ranking, score, decode(encoded))
+        return ranking
 
     def merge(self, first: Ranking, second: Ranking) -> Ranking:
         """The best of both."""

@@ -65,6 +65,8 @@ static PyMethodDef functions[] = {
     {"read_messages", read_messages, METH_VARARGS, NULL},
     {"take_suffixed", take_suffixed, METH_VARARGS, NULL},
     {"murmur2", hash_key, METH_O, NULL},
+    {"running_max", running_max, METH_VARARGS, NULL},
+    {"group_rows", group_rows, METH_VARARGS, NULL},
     {"check_records", check_records, METH_VARARGS, NULL},
     {0},
 };

@@ -7,13 +7,15 @@ is merged into its windows before they are written, emitted or closed.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from math import gcd
 from typing import Any
 
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry, Flushed, Update
 
+from .column_batch import Group
+from .group_fold import GroupUpdate, fold_groups
 from .rows import LEFT, Row
 from .window_table import WindowTable
 
@@ -60,6 +62,14 @@ class HoppingTable(WindowTable):
                 continue
             if timestamp_ms > entry.timestamp_ms:
                 entry.timestamp_ms = timestamp_ms
+
+    def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
+        parts = {ms: self._open_part(ms) for ms in dict.fromkeys(group[1] for group in groups)}
+        entries = [
+            parts[group[1]].get(group[0]) or parts[group[1]].setdefault(group[0], Entry(group[0]))
+            for group in groups
+        ]
+        return fold_groups(groups, entries, update, self._fold.init, [])
 
     def advance(self, stream_time_ms: int) -> list[Update]:
         first_ms = self._open.first_start_ms()

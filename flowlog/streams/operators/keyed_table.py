@@ -6,7 +6,7 @@ commit. After a commit everything is clean, and only then are the least recently
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from flowlog.streams.records import UNSET, Tombstone
@@ -16,6 +16,8 @@ from flowlog.streams.state.store import Store
 
 from .fold import Fold, inlined
 from .operator import Table
+from .column_batch import Group
+from .group_fold import GroupUpdate, fold_groups
 from .rows import LEFT, OnFailure, Row
 
 
@@ -59,6 +61,11 @@ class KeyedStates(Table):
             if self._fold.result is not None:
                 value = self._fold.result.of(value)
         return value, entry.timestamp_ms
+
+    def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
+        cached, load = self._young.get, self._load
+        entries = [cached(group[0]) or load(group[0]) for group in groups]
+        return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         for key in row_keys:

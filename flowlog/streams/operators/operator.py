@@ -12,6 +12,8 @@ from typing import Any
 
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
 
+from .column_batch import Group
+from .group_fold import GroupUpdate
 from .rows import LEFT, Row
 
 Results = Sequence[Any]
@@ -42,6 +44,13 @@ class Operator:
     def process(self, rows: Iterable[Any], side: int = LEFT) -> Results | None:
         """Take the rows of one input; return what to emit at once, if anything."""
         return None
+
+    def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
+        """Fold in groups of records that are not late, if its node has a `group_fold`.
+
+        Returns the groups for which `update` raised. They have changed nothing.
+        """
+        raise NotImplementedError
 
     def advance(self, stream_time_ms: int) -> Results | None:
         """Take the step's time; return what that makes due, if anything."""

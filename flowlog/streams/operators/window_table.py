@@ -6,7 +6,7 @@ windows are dictionaries by start; they are checked for closing once per batch.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from math import gcd
 from typing import Any
 
@@ -38,6 +38,8 @@ from flowlog.streams.windows.open_windows import OpenWindows
 from flowlog.streams.windows.stored import stored_starts
 
 from .fold import Fold, inlined
+from .column_batch import Group
+from .group_fold import GroupUpdate, fold_groups
 from .rows import LEFT, OnFailure, Row
 from .windowed import Waiting, WindowedFold
 
@@ -136,6 +138,14 @@ class WindowTable(WindowedFold):
             if not entry.is_dirty:
                 entry.is_dirty = True
                 dirty.append(entry)
+
+    def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
+        windows = {ms: self._entries_of(ms) for ms in {group[1] for group in groups}}
+        entries = [
+            windows[group[1]].get(group[0]) or self._load(windows[group[1]], group[0], group[1])
+            for group in groups
+        ]
+        return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
     def _process_hops(self, rows: Iterable[Row]) -> None:
         """Like `process`, for several windows per row.

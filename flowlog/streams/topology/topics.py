@@ -133,8 +133,18 @@ def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> 
         return None
     if callable(ts):
         read = ts
-        return lambda value: timestamp_ms_of(read(value))
+        return _made_from(ts, lambda value: timestamp_ms_of(read(value)))
     return _field_reader(ts, value_type.type if isinstance(value_type, Serde) else value_type)
+
+
+def _made_from(ts: str | Callable[[Any], Any], reader: TimestampOf) -> TimestampOf:
+    vars(reader)["ts"] = ts
+    return reader
+
+
+def declared_ts(reader: TimestampOf) -> Any:
+    """The `ts=` whose results a reader passes through `timestamp_ms_of`; else the reader itself."""
+    return getattr(reader, "ts", reader)
 
 
 def _field_reader(field: str, value_type: Any) -> TimestampOf:
@@ -158,4 +168,4 @@ def _field_reader(field: str, value_type: Any) -> TimestampOf:
         return lambda value: timestamp_ms_of(value[field])
     if kind is int:
         return attrgetter(field)  # Its serde gives an int, or refuses the record.
-    return lambda value: timestamp_ms_of(getattr(value, field))
+    return _made_from(field, lambda value: timestamp_ms_of(getattr(value, field)))

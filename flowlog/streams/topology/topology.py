@@ -88,6 +88,7 @@ class Source:
     is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
     route: the repartition topic that it reads in place of its node's topic; see `routing`.
+    is_partial: its segment leaves out steps or checks each record; see `switched_off`.
     """
 
     node: SourceNode | TableSourceNode
@@ -97,6 +98,7 @@ class Source:
     is_looked_up: bool = False
     moves_time: bool = True
     route: Topic[Any, Any] | None = None
+    is_partial: bool = False
 
     @property
     def topic(self) -> Topic[Any, Any]:

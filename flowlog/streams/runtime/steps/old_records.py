@@ -6,7 +6,7 @@ where the era may matter, and the reader takes it off. A record without the head
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import Any, Final
 
@@ -62,6 +62,10 @@ class OldRecords:
         if size := node.window_bytes:
             return [row for row in rows if not self._is_old(node, (row[0] or b"")[:-size], row)]
         return [row for row in rows if row[0] not in keys or not self._is_old(node, row[0], row)]
+
+    def erased_keys(self, node: Node) -> Collection[bytes]:
+        """The keys of which a step may not take every record."""
+        return self._erased.by_store.get(node.name) or ()
 
     def _is_old(self, node: Node, key: bytes, row: Any) -> bool:
         erased, time_ms, message = self._erased.by_store[node.name].get(key), row[2], row[3]

@@ -26,7 +26,8 @@ from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .async_stage import AsyncStage
 from .building import OperatorStages
-from .frame_ways import FrameWay, reads_alone, writers_of
+from .batch_ways import ColumnWay, FrameWay, writers_of
+from flowlog.streams.topology.batch_plan import plan_batches
 from .old_records import OldRecords
 from .stages import OperatorStage, TaskStage
 from .step_writer import StepWriter
@@ -87,7 +88,7 @@ class Pipeline:
         self._flushed: dict[str, Flushed] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
-        self._operators = OperatorStages(self, around, self._follow, self._drops, expects_records)
+        self._operators = OperatorStages(self, around, self.follow, self._drops, expects_records)
         self._stages: dict[Node, TaskStage] = {
             stage.node: self._async_stage(stage.node, runner)
             if isinstance(stage.node, MapNode)
@@ -96,6 +97,7 @@ class Pipeline:
         }
         self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
+        self.takes_columns = False
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
         self.calls = TaskCalls(topology, sub_topology, async_stages, runner, around.pulse)
@@ -113,21 +115,20 @@ class Pipeline:
         for source in self.sub_topology.sources:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
-        for node in self._stages.keys() - self._around.topology.off:
-            if isinstance(node, FrameNode) and self.writer.traces is None:
-                self._bind_frames(node, time_arguments)
+        if self.writer.traces is None:
+            self._bind_ways(time_arguments)
 
-    def _bind_frames(self, node: FrameNode, time_arguments: TimeArguments) -> None:
-        step, [source, *others] = self._operators.of(node).operator, self.sub_topology.sources
-        assert isinstance(step, FrameStep), node.name
-        step.writers = writers_of(node, self.outputs)
-        if not others and reads_alone(source, node):
-            topic = source.topic.name
-            arguments = time_arguments(source.segment, topic)
-            aheads = [arguments[name].is_beyond for name in source.segment.aheads]
-            usual, then = self._runs[topic], self._followers[node]
-            way = FrameWay(self, source, step, aheads, usual=usual, then=then)
-            self._runs[topic] = way.run
+    def _bind_ways(self, time_arguments: TimeArguments) -> None:
+        """See `batch_ways`."""
+        for stage in self._operators:
+            if isinstance(stage.operator, FrameStep):
+                stage.operator.writers = writers_of(stage.node, self.outputs)
+        if plan := plan_batches(self._around.topology, self.sub_topology):
+            topic = plan.source.topic.name
+            arguments = time_arguments(plan.source.segment, topic)
+            way = FrameWay if plan.frame_step else ColumnWay
+            self._runs[topic] = way(self, plan, arguments, self._runs[topic]).run
+            self.takes_columns = True
 
     def bind_silent(
         self,
@@ -192,7 +193,8 @@ class Pipeline:
         """Whether a flush waits for async calls. Only another `flush` may go on with it."""
         return self._flush_at is not None
 
-    def _follow(self, node: Node, rows: Sequence[Any]) -> None:
+    def follow(self, node: Node, rows: Sequence[Any]) -> None:
+        """Run the steps after a stage over its results."""
         self._followers[node](rows)
 
     @property
@@ -338,7 +340,7 @@ class Pipeline:
             ids=self._ids_of(node),
             prepare_send=send,
             fail=self.writer.on_failure(node),
-            then=partial(self._follow, node),
+            then=partial(self.follow, node),
             counts=self.tally.steps[node.name],
             traces=self.writer.traces,
         )

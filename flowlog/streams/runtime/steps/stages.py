@@ -8,6 +8,8 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, Protocol
 
+from flowlog.streams.operators.column_batch import ColumnBatch
+from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.late_warning import PARTLY_LATE, LateWarning
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import Row
@@ -109,6 +111,26 @@ class OperatorStage:
             operator.dropped_count = 0
         for rows in self.inputs:
             rows.clear()
+
+    def prepare_groups(self, batch: ColumnBatch, fold: GroupFold) -> Callable[[], None]:
+        """The function that folds a batch in. Preparing may raise anything, and changes nothing.
+
+        Records that are late, fail, or have no key or an erased one wait for `process`, as rows.
+        """
+        node, seen = self.node, batch.without_keys(self._old_records.erased_keys(self.node))
+        if self._delay_ms is not None:
+            seen = replace(seen, clocks=[self.now_ms] * len(batch))
+        elif (held_ms := self.held_ms) is not None:
+            seen = replace(seen, clocks=[min(ms, held_ms) for ms in batch.clocks])
+        groups, rest = seen.groups(node.window, *fold.columns(batch))
+
+        def apply() -> None:
+            if failed := self.operator.process_groups(groups, fold.update):
+                rest.extend(seen.places_of(node.window, failed))
+            self._counts["records"] += len(batch) - len(rest)
+            self.inputs[0].extend(batch.row(at, has_value=node.reads_values) for at in sorted(rest))
+
+        return apply
 
     def fire_wall_timers(self, until_ms: int, stream_time_ms: int, limit: int) -> int:
         """Call the step for at most `limit` wall-clock timers that are due; return how many."""

@@ -14,6 +14,7 @@ from typing import Any
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.functions import Form, Function
 from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.timers import key_of_timer
@@ -189,6 +190,16 @@ class Node:
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         """Run ahead: its function's result or UNSET, whether the record goes on, and its key."""
         return UNSET, True, key
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        """How it folds all records of a key and pane at once; None if it needs them one by one."""
+        return None
+
+    @property
+    def selector(self) -> Callable[[Any], Any] | None:
+        """Its function, if all that it does is to filter records, or to give them a new key."""
+        return None
 
     # Dead letters and backfills
 

@@ -17,6 +17,7 @@ from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.expiring_table import ExpiringTable
 from flowlog.streams.operators.fold import Fold, Result, count
+from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
 from flowlog.streams.operators.operator import Operator, Results, Table
@@ -29,7 +30,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
-from flowlog.streams.windows.kinds import SessionWindow, SlidingWindow, WindowKind, window_text
+from flowlog.streams.windows.kinds import HoppingWindow, TumblingWindow, SessionWindow, SlidingWindow, WindowKind, window_text
 
 from .base import Node, StoreNode, UserStateNode
 from .sources import key_origins
@@ -119,6 +120,12 @@ class FoldNode(UserStateNode):
         return (
             self.function is not None if self.aggregation is None else self.aggregation.needs_order
         )
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        if self.function is not None or self.folds_rows or self.measures_gaps:
+            return None
+        return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
 
     @property
     def holds_results(self) -> bool:
@@ -265,6 +272,15 @@ class WindowedFoldNode(FoldNode):
         if isinstance(self.window, SlidingWindow):
             return self.window.size_ms + self.window.grace_ms
         return self.window.wait_ms
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        merges_exactly = self.aggregation is None or self.aggregation.merges_exactly
+        has_panes = isinstance(self.window, TumblingWindow) or (
+            isinstance(self.window, HoppingWindow) and merges_exactly
+        )
+        is_quiet = self.emit.when in (When.COMMIT, When.CLOSE)
+        return super().group_fold if has_panes and is_quiet else None
 
     def check(self) -> None:
         if (

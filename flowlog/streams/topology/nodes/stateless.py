@@ -108,6 +108,10 @@ class FilterNode(Node):
     kind = replay_role = "filter"
     keeps_values = passes_on = takes_replays = True
 
+    @property
+    def selector(self) -> Callable[[Any], Any] | None:
+        return self.function
+
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         is_kept = bool(self.function(value))
         return is_kept, is_kept, key
@@ -134,6 +138,10 @@ class KeyNode(Node):
     @property
     def kind(self) -> str:
         return "repartition" if self.key_of is None else "group by"
+
+    @property
+    def selector(self) -> Callable[[Any], Any] | None:
+        return self.key_of
 
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         if self.key_of is None or self.key_serde is None:

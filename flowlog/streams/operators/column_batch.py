@@ -1,0 +1,83 @@
+"""A batch of records as columns, and its groups by key and pane.
+
+A pane is a span of time whose records all belong to the same windows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from math import gcd
+from typing import Any
+
+from flowlog.records.native import codec
+from flowlog.streams.column_functions import ColumnFunction, Fields
+from flowlog.streams.windows.kinds import HoppingWindow, TumblingWindow, WindowKind
+
+from .rows import Row
+
+Group = tuple[Any, ...]
+"""Key, start of the pane, latest time, number of records; then each column's values except None."""
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnBatch:
+    """Each sequence has an item for each record.
+
+    values: still encoded. They are known to fit their type.
+    clocks: the stream time that decides whether the record is late.
+    """
+
+    messages: Sequence[Any]
+    keys: list[Any]
+    values: list[bytes]
+    times: list[int]
+    clocks: list[int]
+    fields: Fields
+    decode: Callable[[bytes], Any]
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def column(self, function: ColumnFunction) -> list[Any]:
+        """The function's result for each record."""
+        return function.call(self.fields, len(self))
+
+    def only(self, places: Sequence[int]) -> ColumnBatch:
+        """The records at these indexes."""
+
+        def pick(column: Sequence[Any]) -> list[Any]:
+            return [column[at] for at in places]
+
+        fields = {name: pick(column) for name, column in self.fields.items()}
+        records = pick(self.messages), pick(self.keys), pick(self.values)
+        return ColumnBatch(*records, pick(self.times), pick(self.clocks), fields, self.decode)
+
+    def without_keys(self, keys: Collection[bytes]) -> ColumnBatch:
+        """With None in place of these keys, so that their records are in no group."""
+        if not keys:
+            return self
+        return replace(self, keys=[None if key in keys else key for key in self.keys])
+
+    def row(self, at: int, *, has_value: bool) -> Row:
+        """One record, as generated code gives it to a table."""
+        value = self.decode(self.values[at]) if has_value else None
+        return self.keys[at], value, self.times[at], self.messages[at], self.clocks[at]
+
+    def groups(
+        self, window: WindowKind | None, *columns: Sequence[Any]
+    ) -> tuple[Sequence[Group], list[int]]:
+        """Also the indexes of the records that have no key, or are late for one of their windows."""
+        grid = 0, 0, 0, 0
+        if window is not None:
+            assert isinstance(window, TumblingWindow | HoppingWindow), window
+            size_ms, every_ms = window.size_ms, window.every_ms
+            grid = gcd(size_ms, every_ms), size_ms, every_ms, window.wait_ms
+        groups, rest = codec.group_rows(self.keys, self.times, self.clocks, grid, columns)
+        return groups, rest
+
+    def places_of(self, window: WindowKind | None, some: Sequence[Group]) -> list[int]:
+        """The indexes of the records in some of its groups."""
+        wanted = {group[:2] for group in some}
+        groups, _ = self.groups(window, range(len(self)))
+        return [at for group in groups if group[:2] in wanted for at in group[4]]

@@ -1,0 +1,113 @@
+"""A fold that takes all records of a key and pane in one call, as columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import ne
+from types import NoneType
+from typing import Any, Final
+
+from flowlog.streams.column_functions import ColumnFunction
+from flowlog.streams.records import UNSET
+from flowlog.streams.state.entry import Entry
+
+from .column_batch import ColumnBatch, Group
+
+GroupUpdate = Callable[[Any, Group], Any]
+"""From a state to the state after a group's records. If it raises, it has changed nothing."""
+
+_NEVER_NAN: Final = frozenset((int, bool, str, bytes))
+
+
+@dataclass(frozen=True, slots=True)
+class GroupInput:
+    """One field or function that is aggregated.
+
+    classes, fits: tell that a value has its declared type. `fits` applies if there are no classes.
+    bests: `min` and `max`, as far as the fold keeps them.
+    needs_records: the fold keeps whole records, which this input ranks.
+    """
+
+    function: ColumnFunction
+    classes: frozenset[type] | None
+    fits: Callable[[Any], bool]
+    bests: tuple[Callable[[list[Any]], Any], ...]
+    needs_records: bool
+
+    def column(self, batch: ColumnBatch) -> list[Any]:
+        """Raises ValueError if a value needs the checks that single records get."""
+        column = batch.column(self.function)
+        held = set(map(type, column)) - {NoneType}
+        if self.classes is None:
+            fits = all(one is None or self.fits(one) for one in column)
+        else:
+            fits = held <= self.classes
+        if not fits or (not held <= _NEVER_NAN and any(map(ne, column, column))):
+            raise ValueError("a value is NaN, or lacks its declared type")
+        return column
+
+
+@dataclass(frozen=True, slots=True)
+class GroupFold:
+    """It gives the same state as folding the records one by one.
+
+    keeps_extremes: the state has nothing but minimums and maximums.
+    """
+
+    update: GroupUpdate
+    inputs: Sequence[GroupInput] = ()
+    keeps_extremes: bool = False
+
+    def columns(self, batch: ColumnBatch) -> Iterator[list[Any]]:
+        """The columns that `update` expects in a group. Raises whatever an input raises."""
+        for one in self.inputs:
+            column = one.column(batch)
+            yield column
+            if one.needs_records:
+                pairs = zip(column, batch.values, strict=True)
+                yield [None if score is None else (batch.decode, value) for score, value in pairs]
+
+    def decisive(self, group: Group) -> Iterator[int]:
+        """For a fold that `keeps_extremes`: records that have the same effect as their whole group.
+
+        The group's columns are the records' indexes, their times, and then `columns`.
+        """
+        _, _, latest_ms, count, places, times, *columns = group
+        yield places[times.index(latest_ms)]  # It gives the row its timestamp.
+        for one, values in zip(self.inputs, columns, strict=True):
+            if len(values) < count:  # Some were None, so the indexes do not match.
+                yield from places
+                return
+            for best in one.bests:
+                yield places[values.index(best(values))]
+
+
+def _add_size(count: int, group: Group) -> Any:
+    return count + group[3]
+
+
+COUNT_GROUPS: Final = GroupFold(_add_size)
+
+
+def fold_groups(
+    groups: Sequence[Group],
+    entries: Sequence[Entry],
+    update: GroupUpdate,
+    init: Callable[[], Any],
+    dirty: list[Entry],
+) -> list[Group]:
+    """Fold each group into its entry, and note the entry in `dirty`. Returns the groups that fail."""
+    failed = []
+    for group, entry in zip(groups, entries, strict=True):
+        try:
+            entry.value = update(init() if entry.value is UNSET else entry.value, group)
+        except Exception:  # Its records are folded one by one, which finds the bad ones.
+            failed.append(group)
+            continue
+        if group[2] > entry.timestamp_ms:
+            entry.timestamp_ms = group[2]
+        if not entry.is_dirty:
+            entry.is_dirty = True
+            dirty.append(entry)
+    return failed
