@@ -38,6 +38,7 @@ Decode = Callable[[bytes], Any]
 """It gives dicts, lists and scalars, or `DELETED`. It may raise anything for other bytes."""
 
 READS_JSON: Final = ("json", "registry", "any", "raw")
+READS_SCHEMAS: Final = ("json", "registry", "any", "framed")
 DELETED: Final = object()
 _BINARY: Final[Mapping[str, Decode]] = {
     "msgpack": msgspec.msgpack.decode,
@@ -261,6 +262,12 @@ class Formats:
 
             return queried_value(schema.read(data[HEAD_BYTES:]))
         return from_json(data[HEAD_BYTES:])
+
+    def schema_of(self, data: bytes) -> tuple[str, Any]:
+        """The format and the schema that a value names. Raises ValueError if it is not valid in them."""
+        if _attempt(self._framed, data) is None:
+            raise ValueError("the value is not of a known schema")
+        return self._schema(id_in(data))
 
     def _schema(self, schema_id: int) -> tuple[str, Any]:
         """An id that the registry lacks is not asked for again with each record."""

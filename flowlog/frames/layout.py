@@ -15,7 +15,13 @@ from flowlog.schema.declarations import with_times_in_text
 from flowlog.schema.declared_finder import finder_for
 from flowlog.schema.inference import FIELDS_MAX, TypeFinder
 from flowlog.schema.model import NULL, DataType
-from flowlog.schema.value_reading import MISFITS, as_object, has_unknown_defaults, unfilled_paths
+from flowlog.schema.value_reading import (
+    MISFITS,
+    as_object,
+    fills_in,
+    has_unknown_defaults,
+    unfilled_paths,
+)
 
 from .caveats import Caveat, caveats_of, unfilled_caveat
 from .value_arrays import column_type, field_values, map_keys, value_array
@@ -68,7 +74,7 @@ class Layout:
         self._types = {one.name: one.type for one in declared.fields}
         if declared.kind not in ("record", "map", "null"):
             self._types["value"] = declared
-        self._defaults = {f.name for f in declared.fields if f.has_default}
+        self._defaults = {f.name for f in declared.fields if fills_in(declared, f)}
         self._has_unknown_defaults = has_unknown_defaults(declared)
         self._unfilled: set[tuple[str, ...]] = set()
         self.map_keys: dict[tuple[str, ...], set[str]] = {}
@@ -206,11 +212,13 @@ class Layout:
 
     def array(self, name: str, rows: Sequence[Fields]) -> Any:
         """Raises MisfitError if the rows need another type, or earlier ones another conversion."""
-        array = self._array(name, rows)
+        self.note_map_keys(name, array := self._array(name, rows))
+        return array
+
+    def note_map_keys(self, name: str, array: Any) -> None:
         for path, keys in map_keys(array, name):
             if len(known := self.map_keys.setdefault(path, set())) <= FIELDS_MAX:
                 known.update(keys.unique()[: FIELDS_MAX + 1].to_pylist())
-        return array
 
     def _array(self, name: str, rows: Sequence[Fields]) -> Any:
         old = self.columns[name]

@@ -19,8 +19,8 @@ from flowlog.errors import FlowlogError
 from flowlog.schema.value_reading import MISFITS
 
 from .caveats import Caveat
+from .fast_columns import fast_columns
 from .formats import DELETED, READS_JSON, Format, Formats, is_outage
-from .json_columns import parse_objects
 from .json_values import object_decoder
 from .keys import KeyLayout, text_keys
 from .layout import COLUMNS_MAX, Fields, Layout, MisfitError, ValueColumn
@@ -106,7 +106,7 @@ class RecordColumns:
         )
         self._key = KeyLayout(topic, declared, is_text=is_text, is_bytes=key == "bytes")
         self._decode_key = formats.key_decoder(key)
-        self._topic, self._types = topic, types
+        self._topic, self._types, self._formats = topic, types, formats
         self._decoding = threading.Lock()
 
     @property
@@ -184,6 +184,9 @@ class RecordColumns:
         hides_deletes = self.reading.format == "debezium"
         if plan.values or plan.finds_new_fields or (hides_deletes and "_deleted" in names):
             found = self._fast_values(raw, plan)
+            with self._decoding:
+                for name, array in (found or {}).items():
+                    self.layout.note_map_keys(name, array)
             arrays |= self._slow_values(raw, plan) if found is None else found
         if not names:
             return raw.select([])
@@ -212,18 +215,13 @@ class RecordColumns:
     def _fast_values(self, raw: Any, plan: Plan) -> dict[str, Any] | None:
         values, known = raw["value"], self.layout.columns
         columns = [known[name] for name in plan.values]
-        if self.reading.format in READS_JSON:
-            # Arrow notices a new field in a struct only if it refuses new fields everywhere.
-            is_strict = plan.finds_new_fields or any(
-                one.fields for c in columns for one in c.type.walk()
-            )
-            return parse_objects(values, columns, list(known.values()) if is_strict else None)
         if self.reading.format in ("text", "bytes") and columns:
             with suppress(*MISFITS):
                 if self.reading.format == "bytes":
                     return {"value": values.cast(pa.binary())}
                 return {"value": text_array(columns[0].type, values.cast(pa.string()))}
-        return None
+        keys = [one.key for one in known.values()] if plan.finds_new_fields else None
+        return fast_columns(values, self.reading.format, self._formats, columns, keys)
 
     def _slow_values(self, raw: Any, plan: Plan) -> dict[str, Any]:
         arrays: dict[str, Any] = {}

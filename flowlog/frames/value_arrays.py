@@ -24,7 +24,7 @@ import pyarrow.compute as pc
 from flowlog.schema.arrow import arrow_type
 from flowlog.schema.model import DECIMAL_PRECISION, DataType
 from flowlog.schema.spellings import PLAIN
-from flowlog.schema.value_reading import INTEGER_PATTERN, MISFITS, as_object, read_scalar
+from flowlog.schema.value_reading import INTEGER_PATTERN, MISFITS, as_object, fills_in, read_scalar
 
 from .json_values import as_json, as_text
 
@@ -58,6 +58,45 @@ def value_array(described: DataType, values: Sequence[Any]) -> Any:
     if classes == {str}:
         return text_array(described, pa.array(values, pa.string()))
     return _scalar_array(described, _each(partial(read_scalar, described), values))
+
+
+def fitted_array(described: DataType, stored: Any) -> Any:
+    """Like `value_array`, from an array of the values as they are stored."""
+    kind, final = described.kind, column_type(described)
+    if stored.null_count == len(stored):
+        return pa.nulls(len(stored), final)
+    if pa.types.is_nested(stored.type) or pa.types.is_nested(final):
+        return _fitted_parts(described, stored)
+    if stored.type == pa.string() and kind != "json":
+        return text_array(described, stored)
+    if (stored.type == final and kind != "json") or (
+        pa.types.is_integer(stored.type) and kind in ("int", "float")
+    ):
+        return stored.cast(final)
+    return value_array(described, stored.to_pylist())
+
+
+def _fitted_parts(described: DataType, stored: Any) -> Any:
+    kind, nulls = described.kind, stored.is_null()
+    if kind == "list" and pa.types.is_list(stored.type):
+        items = fitted_array(described.items[0], stored.values)
+        return pa.ListArray.from_arrays(stored.offsets, items, mask=nulls)
+    if kind == "map" and pa.types.is_map(stored.type):
+        keys, items = map(fitted_array, described.items, (stored.keys, stored.items))
+        return pa.MapArray.from_arrays(stored.offsets, keys, items, mask=nulls)
+    if not (described.fields and pa.types.is_struct(stored.type)):
+        raise TypeError(f"a value is no {kind}")
+    found = dict(zip(stored.type.names, stored.flatten(), strict=True))
+    names = [one.name for one in described.fields]
+    if (
+        not {one.name for one in described.fields if fills_in(described, one)}
+        <= set(found)
+        <= set(names)
+    ):
+        raise ValueError("a record has other fields")
+    missing = pa.nulls(len(stored))
+    parts = [fitted_array(one.type, found.get(one.name, missing)) for one in described.fields]
+    return pa.StructArray.from_arrays(parts, names, mask=nulls)
 
 
 def text_array(described: DataType, texts: Any) -> Any:

@@ -106,3 +106,9 @@ class Columns:
         """Add the records from `first_offset` to before `end_offset`."""
     def take(self) -> ColumnBuffers:
         """Everything since the last call."""
+
+def read_values(form: str, shape: Any, values: Any, start: int, column_class: Any, /) -> Any:
+    """See `shapes.read_columns`."""
+
+def list_cells(kind: int, column: Any, /) -> list[Any]:
+    """The Python values of a `shapes.Column` of the kind BOOL, INT, FLOAT or TEXT."""

@@ -148,6 +148,11 @@ def as_object(described: DataType, value: Any, load: Callable[[str], Any] = json
     return value
 
 
+def fills_in(record: DataType, field: DataField) -> bool:
+    """Whether the field may be other than null in a value that lacks it; see `as_object`."""
+    return field.has_default or (record.omits_defaults and bool(field.other_names))
+
+
 def _has_tag(field: DataField, record: dict[str, Any], load: Callable[[str], Any]) -> bool:
     return not field.default_tags or any(
         name not in record or record[name] == load(json.dumps(tag, ensure_ascii=False))

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.errors import FlowlogError
-from flowlog.frames import json_columns, records
+from flowlog.frames import records
 from flowlog.frames.formats import Formats
 from flowlog.frames.layout import MisfitError, is_json
 from flowlog.frames.published import SourceTypes
@@ -176,24 +176,24 @@ def test_the_fast_ways_agree_with_the_slow_one(seed, monkeypatch):
         except (FlowlogError, MisfitError) as error:
             return type(error)
 
-    rng, split_count = random.Random(seed), 0
+    rng, fast_count = random.Random(seed), 0
     sample = raw_of([b'{"text":"x","int":1,"double":0.5,"day":"2026-01-02","bool":true}'])
-    split = json_columns._split
+    fast = records.fast_columns
 
     def counted(*arguments):
-        nonlocal split_count
-        split_count += (arrays := split(*arguments)) is not None
+        nonlocal fast_count
+        fast_count += (arrays := fast(*arguments)) is not None
         return arrays
 
-    monkeypatch.setattr(json_columns, "_split", counted)
+    monkeypatch.setattr(records, "fast_columns", counted)
     for _ in range(60):
         raw = raw_of([encoded(rng, 0.08) for _ in range(3)])
         names = rng.choice([None, rng.sample(list(CELLS), 2)])
         with monkeypatch.context() as slowly:
-            slowly.setattr(records, "parse_objects", lambda *_, **__: None)
+            slowly.setattr(records, "fast_columns", lambda *_, **__: None)
             expected = outcome(raw, names)
         assert outcome(raw, names) == expected, raw["value"].to_pylist()
-    assert split_count > 5
+    assert fast_count > 5
 
 
 SCALARS = [
@@ -274,7 +274,7 @@ def test_a_number_that_a_double_would_change_stays_as_written(text, more):
 
     doubles = raw(0.1 + 0.2, "0.10000000000000001", 1700000000.1234567)
     columns = learned(doubles)
-    assert json_columns.parse_objects(doubles["value"], [columns.layout.columns["x"]], None)
+    assert records.fast_columns(doubles["value"], "json", None, [columns.layout.columns["x"]], None)
     with pytest.raises(MisfitError):
         columns.convert(raw(text), columns.plan(["x"], False, "fail"))
     columns.learn(raw(text))

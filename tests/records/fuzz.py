@@ -28,6 +28,7 @@ from flowlog.records.batch import (
 )
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
+from tests.records.fuzz_values import fuzz_values
 
 codec = native.codec
 EDGES = (b"\0", b"\1", b"\2", b"\3", b"\x7f", b"\x80", b"\xfe\xff\xff\xff\x0f", b"\xff" * 9 + b"\1")
@@ -169,6 +170,8 @@ def main() -> None:
     codec = importlib.util.module_from_spec(spec)
     accepted, refused = fuzz(seed=options.seed, rounds=options.rounds)
     print(f"both codecs accepted {accepted} batches, and refused {refused}")
+    accepted = fuzz_values(codec, seed=options.seed, rounds=options.rounds // 4)
+    print(f"the readers of values accepted {accepted}")
 
 
 if __name__ == "__main__":

@@ -66,6 +66,8 @@ static PyMethodDef functions[] = {
     {"take_suffixed", take_suffixed, METH_VARARGS, NULL},
     {"murmur2", hash_key, METH_O, NULL},
     {"check_records", check_records, METH_VARARGS, NULL},
+    {"read_values", read_values, METH_VARARGS, NULL},
+    {"list_cells", list_cells, METH_VARARGS, NULL},
     {0},
 };
 

@@ -51,6 +51,8 @@ void free_object(PyObject *self);
 
 extern PyTypeObject *message_type;
 extern PyType_Spec message_spec, batcher_spec, columns_spec;
+PyObject *read_values(PyObject *module, PyObject *args);
+PyObject *list_cells(PyObject *module, PyObject *args);
 PyObject *read_messages(PyObject *module, PyObject *args);
 PyObject *hash_key(PyObject *module, PyObject *key);
 PyObject *take_suffixed(PyObject *module, PyObject *args);

@@ -1,0 +1,122 @@
+"""The fast way from a batch of values to some of their columns.
+
+It declines a batch that it might not read exactly as `Formats` and `Layout` do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from flowlog.records.shapes import Column, Encoding, read_columns
+from flowlog.registry.schemas import HEAD_BYTES, is_framed
+from flowlog.schema.value_reading import MISFITS
+
+from .formats import READS_JSON, READS_SCHEMAS, Formats
+from .json_columns import json_reader
+from .layout import ValueColumn
+from .stored_arrays import ArrayReader
+from .value_arrays import fitted_array
+
+_SCHEMAS_MAX: Final = 32
+"""In one batch. Each takes a pass over it."""
+
+
+def fast_columns(
+    values: Any,
+    form: str,
+    formats: Formats,
+    columns: Sequence[ValueColumn],
+    known: Collection[str] | None,
+) -> dict[str, Any] | None:
+    """An array for each column; None unless every value is null or a record that fits them.
+
+    Args:
+        values: a `large_binary` array.
+        form: their `Format`.
+        formats: it has their schemas.
+        columns: what to read.
+        known: if given, the values must have no other fields than these.
+    """
+    try:
+        if not is_framed(_first(values)):
+            is_json = form in READS_JSON
+            return (
+                _read(values, "json", json_reader(columns, known), 0, columns) if is_json else None
+            )
+        if form not in READS_SCHEMAS:
+            return None
+        groups = list(_by_schema(values, formats, columns, known))
+        if len(groups) == 1:
+            return groups[0][1]
+        order = pc.sort_indices(pa.concat_arrays([rows for rows, _ in groups]))
+        return {
+            name: pa.concat_arrays([arrays[name] for _, arrays in groups]).take(order)
+            for name in groups[0][1]
+        }
+    except (*MISFITS, pa.ArrowException, RecursionError):
+        return None
+
+
+def _first(values: Any) -> bytes:
+    return next((one.as_py() for one in values if one.is_valid), b"")
+
+
+def _by_schema(
+    values: Any, formats: Formats, columns: Sequence[ValueColumn], known: Collection[str] | None
+) -> Iterator[tuple[Any, dict[str, Any]]]:
+    """For each schema, the numbers of its rows and their arrays. The nulls go with the first."""
+    rows = pc.indices_nonzero(pa.nulls(len(values)).is_null())
+    for _ in range(_SCHEMAS_MAX):
+        encoding, reader, start = _reader_of(first := _first(values), formats, columns, known)
+        if known is not None and not {one.name for one in reader.shape.parts} <= set(known):
+            raise ValueError("the schema has another field")
+        is_own = pc.or_kleene(pc.starts_with(values, first[:start]), values.is_null())
+        if not is_own.false_count:
+            yield rows, _read(values, encoding, reader, start, columns)
+            return
+        yield rows.filter(is_own), _read(values.filter(is_own), encoding, reader, start, columns)
+        rows, values = (one.filter(pc.invert(is_own)) for one in (rows, values))
+    raise ValueError("the batch has too many schemas")
+
+
+def _reader_of(
+    value: bytes, formats: Formats, columns: Sequence[ValueColumn], known: Collection[str] | None
+) -> tuple[Encoding, ArrayReader, int]:
+    """The last is the number of bytes that name the schema."""
+    name, schema = formats.schema_of(value)
+    keys = {one.key for one in columns}
+    if name == "avro":
+        from .avro_columns import avro_reader
+
+        return "avro", avro_reader(schema, keys), HEAD_BYTES
+    if name == "protobuf":
+        from flowlog.registry.types.protobuf import read_indexes
+
+        from .protobuf_columns import protobuf_reader
+
+        indexes, start = read_indexes(value, HEAD_BYTES)
+        return "protobuf", protobuf_reader(schema.message_at(indexes), keys), start
+    return "json", json_reader(columns, known), HEAD_BYTES
+
+
+def _read(
+    values: Any, encoding: Encoding, reader: ArrayReader, start: int, columns: Sequence[ValueColumn]
+) -> dict[str, Any]:
+    buffers = (pa.concat_arrays([values]) if values.offset else values).buffers()
+    validity, offsets, data = (one or b"" for one in buffers)
+    shape = reader.shape._replace(is_kept=True)
+    found = read_columns(encoding, shape, Column(len(values), validity, offsets, data), start)
+    if found is None:
+        raise ValueError("a value is invalid or unusual")
+    records = reader.to_array(found)
+    stored = dict(zip(records.type.names, records.flatten(), strict=True))
+    if any(one.has_default and one.key not in stored for one in columns):
+        raise ValueError("the schema lacks a field that has a default")
+    return {
+        one.field.name: fitted_array(one.type, stored.get(one.key, pa.nulls(len(values))))
+        for one in columns
+    }
