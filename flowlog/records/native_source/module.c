@@ -68,6 +68,8 @@ static PyMethodDef functions[] = {
     {"running_max", running_max, METH_VARARGS, NULL},
     {"group_rows", group_rows, METH_VARARGS, NULL},
     {"check_records", check_records, METH_VARARGS, NULL},
+    {"read_values", read_values, METH_VARARGS, NULL},
+    {"list_cells", list_cells, METH_VARARGS, NULL},
     {0},
 };
 
