@@ -1,6 +1,7 @@
-"""`python -m benchmarks.streams.cost FOLDER`: a worker's CPU time beside that of another checkout.
+"""`python -m benchmarks.streams.cost [FOLDER]`: a worker's CPU time per event, and its profile.
 
-Rates on a shared machine vary by more than most changes. Here both workers run at the same time on
+With a folder, the same jobs also run on the flowlog of that checkout.
+Rates on a shared machine vary by more than most changes. So both workers run at the same time on
 one core, so whatever slows one slows the other. Time spent waiting does not show: for that, use
 `python -m benchmarks.streams --baseline FOLDER`. Needs Linux.
 
@@ -11,72 +12,108 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
+import subprocess
 import sys
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
-from statistics import median
 
-from benchmarks import report
 from benchmarks.servers import FlowlogServer
-from benchmarks.streams.drain import drain
-from benchmarks.streams.frameworks import (
-    DRAINS,
-    FRAMEWORKS,
-    JOBS,
-    Baseline,
-    Framework,
-    PythonFramework,
-)
-from benchmarks.streams.inputs import Input
+from benchmarks.streams.bare import FUNCTIONS, bare_loop_us
+from benchmarks.streams.drain import Drained, drain
+from benchmarks.streams.frameworks import Flowlog, Framework, python_with
+from benchmarks.streams.inputs import Input, Inputs
+from benchmarks.streams.jobs import QUERIES
+from benchmarks.streams.program import Program
 
 _DEADLINE_S = 600.0
 
 
-def cost_ratio(job: str, bootstrap: str, pair: Sequence[tuple[Framework, Input]]) -> float:
-    """The first worker's CPU time over the second's."""
+class Profiled:
+    """A worker that py-spy samples from its first records on. `path` gets the collapsed stacks."""
 
-    def cpu_s(one: tuple[Framework, Input]) -> float:
-        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})  # The worker inherits it.
-        return drain(one[0], job, bootstrap, one[1], deadline_s=_DEADLINE_S).cpu_s
+    name = "flowlog, profiled"
+    updates_windows = False
 
-    with ThreadPoolExecutor(len(pair)) as threads:
-        this_s, baseline_s = threads.map(cpu_s, pair)
-    return this_s / baseline_s
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._spy = python_with(["py-spy==0.4.1"]).with_name("py-spy")
+
+    @contextmanager
+    def running(self, *arguments: str) -> Iterator[Sequence[Program]]:
+        with Flowlog(self.name).running(*arguments) as [worker]:
+            worker.wait_until(lambda: worker.report("first"), "get records", _DEADLINE_S)
+            command = [str(self._spy), "record", "--gil", "--nonblocking", "--rate=250"]
+            command += ["--format=raw", f"--output={self._path}", f"--pid={worker.pid}"]
+            with subprocess.Popen(command, stdout=subprocess.DEVNULL) as spy:
+                try:
+                    yield [worker]
+                finally:
+                    spy.send_signal(signal.SIGINT)
+        self._print_functions()
+
+    def _print_functions(self) -> None:
+        samples: Counter[str] = Counter()
+        for line in self._path.read_text().splitlines():
+            stack, _, count = line.rpartition(" ")
+            samples[stack.rpartition(";")[2].rpartition(":")[0] + ")"] += int(count)
+        for function, own in samples.most_common(20):
+            print(f"  {own / samples.total():6.1%} {function}")
 
 
-def _frameworks(baseline: Path | None) -> list[Framework]:
-    if baseline is not None:
-        return [FRAMEWORKS["flowlog"], Baseline(baseline.resolve())]
-    return [
-        PythonFramework(f"flowlog {option}", "flowlog_program.py", options=(option,))
-        for option in ("--metrics", "--no-counts")
+def costs(job: str, bootstrap: str, source: Input, frameworks: Sequence[Framework]) -> str:
+    """Run the workers at the same time, and describe what each has used."""
+
+    def run(framework: Framework) -> Drained:
+        if len(frameworks) > 1:
+            os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})  # The worker inherits it.
+        return drain(framework, job, bootstrap, source, deadline_s=_DEADLINE_S)
+
+    with ThreadPoolExecutor(len(frameworks)) as threads:
+        runs = list(threads.map(run, frameworks))
+    parts = [
+        f"{framework.name} {done.cpu_us:.2f} µs, {done.peak_mb:.0f} MB, {done.seconds:.1f} s"
+        for framework, done in zip(frameworks, runs, strict=True)
     ]
+    if len(runs) > 1:
+        parts.append(f"{runs[0].cpu_s / runs[1].cpu_s:.2f} times its CPU")
+    if job in FUNCTIONS:
+        parts.append(f"bare loop {bare_loop_us(job, source.bids):.2f} µs")
+    return "; ".join(parts)
+
+
+def _frameworks(options: argparse.Namespace) -> list[Framework]:
+    if options.baseline:
+        return [Flowlog("flowlog"), Flowlog("baseline", checkout=options.baseline)]
+    if options.metrics:
+        return [Flowlog(f"flowlog {one}", (one,)) for one in ("--metrics", "--no-counts")]
+    return [Profiled(options.profile) if options.profile else Flowlog("flowlog")]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure, and print the table."""
+    """Measure, and print a line for each job and round."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.streams.cost", description=__doc__)
-    other = parser.add_mutually_exclusive_group(required=True)
+    other = parser.add_mutually_exclusive_group()
     other.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
     other.add_argument("--metrics", action="store_true")
-    parser.add_argument("--events", type=int, default=1_000_000)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--jobs", default=",".join(DRAINS))
+    other.add_argument("--profile", type=Path, metavar="FILE", help="for the collapsed stacks")
+    parser.add_argument("--events", type=int, default=500_000)
+    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--jobs", default=",".join(QUERIES))
     options = parser.parse_args(arguments)
-    print(report.machine(), flush=True)
-    server, rows = FlowlogServer(), []
+    server, frameworks = FlowlogServer(), _frameworks(options)
     server.start()
     try:
         bootstrap = f"127.0.0.1:{server.port}"
-        frameworks = _frameworks(options.baseline)
-        pair = [(framework, Input(bootstrap, options.events)) for framework in frameworks]
-        for job in options.jobs.split(","):
-            ratios = [cost_ratio(job, bootstrap, pair) for _ in range(options.rounds)]
-            rows.append([JOBS[job], f"{median(ratios):.2f}", " ".join(f"{r:.2f}" for r in ratios)])
+        inputs = Inputs(bootstrap)
+        for job in options.jobs.split(",") * options.rounds:
+            source = inputs.of(job, options.events)
+            print(f"{job}: {costs(job, bootstrap, source, frameworks)}", flush=True)
     finally:
         server.discard()
-    print(report.markdown(("", "CPU time, times the baseline", "rounds"), rows))
     return 0
 
 

@@ -1,37 +1,32 @@
-"""Run one program over a topic that is full already, until all is committed; time it.
+"""Run one job over a topic that is already full, check its answers, and time it.
 
-The clock starts when the first event reaches the user's function. It stops when the group has
-committed the last event and the last answer is in its topic, whose append time the broker notes
-(`message.timestamp.type=LogAppendTime`): the same for every framework, and nothing watches while it
-runs but small requests for the committed offsets.
-
-The windows at the end stay open until later events come. Those are written after the clock has
-stopped, and after a pause: Kafka Streams looks for closed windows once a second.
+The clock starts when the framework gets its first records. It stops when the broker appends the last
+answer, so neither the start of a job nor the wait for its last commit counts.
 """
 
 from __future__ import annotations
 
-import tempfile
 import time
-from collections import Counter
 from dataclasses import dataclass
 from uuid import uuid4
 
-from benchmarks.servers import cpu_seconds
-from benchmarks.streams.events import answers, normalised
-from benchmarks.streams.frameworks import WINDOWED, Framework
+from benchmarks.streams.answers import difference
+from benchmarks.streams.frameworks import Framework
 from benchmarks.streams.inputs import Input
+from benchmarks.streams.jobs import JOBS
 from benchmarks.streams.program import Program
 from benchmarks.streams.topics import (
     CommittedOffsets,
+    Output,
     create_output,
-    read_all,
+    delete_topics,
     wait_coordinator,
 )
+from benchmarks.streams.usage import Usage
 
-_ASK_EVERY_S = 0.02
-_PAUSE_S = 1.1
-_ANSWERS_WITHIN_S = 60.0
+_IDLE_S = 0.3
+_IDLE_CORES = 0.3
+_ANSWERS_WITHIN_S = 30.0
 
 
 class WrongAnswersError(Exception):
@@ -53,6 +48,11 @@ class Drained:
         """Events per second."""
         return self.count / self.seconds
 
+    @property
+    def cpu_us(self) -> float:
+        """The worker's CPU microseconds per event."""
+        return self.cpu_s * 1e6 / self.count
+
 
 def drain(
     framework: Framework,
@@ -73,80 +73,43 @@ def drain(
     target = f"{name}-answers"
     create_output(bootstrap, target)
     wait_coordinator(bootstrap, name, source.topic)
-    arguments = [*framework.command(), job, bootstrap, source.topic, target, name]
-    server_s = cpu_seconds(server_pid) if server_pid else 0.0
+    output = Output(bootstrap, target)
     with (
-        tempfile.TemporaryDirectory(prefix="flowlog-bench-") as folder,
-        Program([*arguments, folder]) as program,
+        framework.running(job, bootstrap, source.topic, target, name) as programs,
+        Usage([program.pid for program in programs]) as used,
+        Usage([server_pid] if server_pid else []) as served,
     ):
-        first_s = program.wait_first(deadline_s)
-        if framework.ends_itself:
-            wait_ended(program, deadline_s)
-            committed_s = 0.0
-        else:
-            committed_s = wait_committed(
-                program, bootstrap, name, source.topic, source.total, deadline_s
-            )
-        cpu_s, peak_mb = program.cpu_since_first_s, program.peak_mb
-        server_s = cpu_seconds(server_pid) - server_s if server_pid else 0.0
-        if job in WINDOWED and not framework.ends_itself:
-            time.sleep(_PAUSE_S)
-            source.close_windows()
-            wait_committed(program, bootstrap, name, source.topic, source.total, deadline_s)
-        appended_s = _check(framework, job, bootstrap, target, source.count)
-    if committed_s and job in WINDOWED:
-        appended_s = 0.0  # The last answers came after the clock had stopped.
-    seconds = max(committed_s, appended_s) - first_s
-    return Drained(source.count, seconds, cpu_s, peak_mb, server_s if server_pid else None)
+        wait_committed(programs[0], bootstrap, name, source.topic, source.total, deadline_s)
+        # Work goes on behind a repartition topic, and a check would take CPU time from it.
+        programs[0].wait_until(lambda: _is_idle(used), "become idle", deadline_s)
+        _wait_right(framework, job, source, output)
+        first_s = min(first[0] for program in programs if (first := program.report("first")))
+    delete_topics(bootstrap, name)
+    last_s = output.appended_s
+    server_s = served.cpu_s(first_s, last_s) if server_pid else None
+    cpu_s = used.cpu_s(first_s, last_s)
+    return Drained(source.count, last_s - first_s, cpu_s, used.peak_mb or None, server_s)
 
 
 def wait_committed(
     program: Program, bootstrap: str, group: str, source: str, total: int, deadline_s: float
-) -> float:
-    """Return once the group has committed all of the input; when, in seconds since 1970."""
-    deadline = time.monotonic() + deadline_s
+) -> None:
+    """Return once the group has committed all of the input."""
     with CommittedOffsets(bootstrap, group, source) as committed:
-        while committed.count() < total:
-            if program.has_ended() or time.monotonic() > deadline:
-                raise program.failure(f"did not commit {total} records within {deadline_s} s")
-            time.sleep(_ASK_EVERY_S)
-        now_s = time.time()
-    program.has_ended()  # For the last sample.
-    return now_s
+        program.wait_until(lambda: committed.count() >= total, "commit its input", deadline_s)
 
 
-def wait_ended(program: Program, deadline_s: float) -> None:
-    """Return once the program came to its end."""
-    deadline = time.monotonic() + deadline_s
-    while not program.has_ended():
-        if time.monotonic() > deadline:
-            raise program.failure(f"did not end within {deadline_s} s")
-        time.sleep(_ASK_EVERY_S)
+def _is_idle(used: Usage) -> bool:
+    now_s = time.time()
+    return used.cpu_s(now_s - _IDLE_S, now_s) < _IDLE_S * _IDLE_CORES
 
 
-def _check(framework: Framework, job: str, bootstrap: str, target: str, count: int) -> float:
-    """Compare the answers; when the last was appended, in seconds since 1970.
-
-    Behind a repartition topic they may come a while after the input was committed.
-
-    Raises:
-        WrongAnswersError: they do not become right.
-    """
-    wanted = answers(job, count)
-    deadline = time.monotonic() + _ANSWERS_WITHIN_S
-    while True:
-        records, last_s = read_all(bootstrap, target)
-        found = normalised(job, records)
-        if found == wanted:
-            return last_s
-        if time.monotonic() > deadline:
-            raise _wrong(f"{framework.name} {job}", found, wanted)
-        time.sleep(0.2)
-
-
-def _wrong(what: str, found: Counter[object], wanted: Counter[object]) -> WrongAnswersError:
-    missing, extra = wanted - found, found - wanted
-    return WrongAnswersError(
-        f"{what}: {missing.total()} answers missing, {extra.total()} wrong, "
-        f"such as {next(iter(missing), None)} and {next(iter(extra), None)}"
-    )
+def _wait_right(framework: Framework, job: str, source: Input, output: Output) -> None:
+    """Read until the answers are right. Raises WrongAnswersError if no more come before that."""
+    began_s, updates_windows = time.time(), framework.updates_windows
+    while wrong := difference(JOBS[job], source, output.read(), updates_windows=updates_windows):
+        count = len(output.keys)
+        while len(output.read().keys) == count:
+            if time.time() > max(began_s, output.appended_s) + _ANSWERS_WITHIN_S:
+                raise WrongAnswersError(f"{framework.name}, {job}: {wrong}")
+            time.sleep(_IDLE_S)

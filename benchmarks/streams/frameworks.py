@@ -6,30 +6,18 @@ import os
 import subprocess
 import sys
 import venv
-from collections.abc import Collection, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final, Protocol
 
-_HERE = Path(__file__).parent
-_PROGRAMS = f"{__package__}.programs"
+from benchmarks.streams.program import Program
 
-RESTORE: Final = "restore"
-JOBS: Final = {
-    "map": "map to a topic",
-    "filter": "half of the events to a topic",
-    "count": "count per key",
-    "tumbling": "tumbling sum, on close",
-    "hopping": "hopping sum, on close",
-    "session": "session sum, on close",
-    "join": "join with a table",
-    "rekey": "count by another key",
-    "columns": "filter, group and sum on frames",
-    "columns-map": "map to a topic on frames",
-    RESTORE: "restore of a store, keys",
-}
-WINDOWED: Final = ("tumbling", "hopping", "session")
-DRAINS: Final = ("map", "count", *WINDOWED, "join", "rekey")
+_HERE = Path(__file__).parent
+_JVM_OPTIONS: Final = ("-XX:+UseParallelGC", "-Xmx2g", "-Xmn256m")
+_STOP_S: Final = 60.0
 
 
 class MissingToolError(Exception):
@@ -37,95 +25,108 @@ class MissingToolError(Exception):
 
 
 class Framework(Protocol):
-    """One column of the table.
-
-    share: the part of the events it is given, so that a slow one ends within minutes.
-    jobs: those it has a program for, of `JOBS`.
-    ends_itself: it has no consumer group: it reads to the end of the input and exits with 0.
-    """
+    """A framework with its settings."""
 
     @property
     def name(self) -> str: ...
-    @property
-    def share(self) -> float: ...
-    @property
-    def jobs(self) -> Collection[str]: ...
-    @property
-    def ends_itself(self) -> bool: ...
 
-    def command(self) -> list[str]:
-        """What to run, before the program's arguments; installs the framework when it is new.
+    @property
+    def updates_windows(self) -> bool:
+        """Whether it emits a window's result many times, and not once when the window closes."""
 
-        Raises:
-            MissingToolError: what installs it is not here.
-        """
+    def running(self, *arguments: str) -> AbstractContextManager[Sequence[Program]]:
+        """Run a job with empty state folders. The arguments are JOB BOOTSTRAP INPUT OUTPUT NAME."""
 
 
 @dataclass(frozen=True, slots=True)
-class PythonFramework:
-    """A file in `programs/` and the packages of its own virtual environment."""
+class Flowlog:
+    """New worker processes for each run, with the `flowlog` package of `checkout`."""
 
     name: str
-    program: str
-    packages: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
-    share: float = 1.0
-    jobs: Collection[str] = DRAINS
-    ends_itself: bool = False
+    process_count: int = 1
+    checkout: Path = _HERE.parent.parent
+    updates_windows: bool = False
 
-    def command(self) -> list[str]:
-        program = [str(_HERE / "programs" / self.program)]
-        if not self.packages:  # As a module: else an installed flowlog comes before this one.
-            program = ["-m", f"{_PROGRAMS}.{Path(self.program).stem}"]
-        return [str(self._python()), *program, *self.options]
-
-    def _python(self) -> Path:
-        return python_with(self.packages) if self.packages else Path(sys.executable)
-
-
-@dataclass(frozen=True, slots=True)
-class Baseline:
-    """The flowlog of another checkout, with that checkout's program."""
-
-    folder: Path
-    name: str = "baseline"
-    share: float = 1.0
-    jobs: Collection[str] = (*DRAINS, RESTORE)
-    ends_itself: bool = False
-
-    def command(self) -> list[str]:
-        # `-m` puts the working directory first on the path. env execs, so the pid is the worker's.
-        return ["env", "-C", str(self.folder), *FRAMEWORKS["flowlog"].command()]
+    @contextmanager
+    def running(self, *arguments: str) -> Iterator[Sequence[Program]]:
+        # Another checkout has its own `benchmarks`, so ours is imported before the path changes.
+        code = (
+            f"import benchmarks, sys; sys.path.insert(0, {str(self.checkout.resolve())!r});"
+            "from benchmarks.streams.programs.flowlog_program import main; main()"
+        )
+        command = [sys.executable, "-c", code, *self.options, *arguments]
+        with TemporaryDirectory(prefix="flowlog-bench-") as folder, ExitStack() as programs:
+            yield [
+                programs.enter_context(Program([*command, str(Path(folder, str(number)))]))
+                for number in range(self.process_count)
+            ]
 
 
-@dataclass(frozen=True, slots=True)
-class JavaFramework:
-    """A folder with a `pom.xml` that names jars and `*.java` files that are compiled with them."""
+class Jvm:
+    """A JVM that runs one job after another, and so stays warm. It starts at its first job.
 
-    name: str
-    folder: str
-    version: str
-    share: float = 1.0
-    jobs: Collection[str] = DRAINS
-    ends_itself: bool = False
+    Its folder has a `pom.xml` that names the jars, and the `*.java` files that use them.
+    """
 
-    def command(self) -> list[str]:
-        built = cache_folder() / f"{self.folder}-{self.version}"
+    def __init__(self, folder: str, version: str) -> None:
+        self._folder, self._version = _HERE / folder, version
+        self._stack = ExitStack()
+        self._program: Program | None = None
+
+    def program(self) -> Program:
+        """Raises MissingToolError if Java or Maven is not installed."""
+        if self._program is None:
+            self._program = self._stack.enter_context(Program(self._command()))
+        return self._program
+
+    def close(self) -> None:
+        """End the process. The next job starts a new one."""
+        self._program = None
+        self._stack.close()
+
+    def _command(self) -> list[str]:
+        built = cache_folder() / f"{self._folder.name}-{self._version}"
         jars, classes = built / "jars", built / "classes"
         if not (jars / ".complete").exists():
-            print(f"  fetching the jars of {self.name} {self.version}", flush=True)
+            print(f"  fetching the jars of {built.name}", flush=True)
             self._fetch(built, jars)
-        sources = sorted((_HERE / self.folder).glob("*.java"))
-        _run(["javac", "-d", str(classes), "-cp", str(jars / "*"), *map(str, sources)])
-        return ["java", "-cp", os.pathsep.join([str(classes), str(jars / "*")]), "Program"]
+        sources = [*self._folder.glob("*.java"), *(_HERE / "jvm").glob("*.java")]
+        _run(["javac", "-nowarn", "-d", str(classes), "-cp", str(jars / "*"), *map(str, sources)])
+        path = os.pathsep.join([str(classes), str(jars / "*")])
+        return ["java", *_JVM_OPTIONS, "-cp", path, "Main"]
 
     def _fetch(self, built: Path, jars: Path) -> None:
         built.mkdir(parents=True, exist_ok=True)
         pom = built / "pom.xml"  # A copy: Maven writes beside it.
-        pom.write_bytes((_HERE / self.folder / "pom.xml").read_bytes())
+        pom.write_bytes((self._folder / "pom.xml").read_bytes())
         command = ["mvn", "-B", "-q", "-f", str(pom), "dependency:copy-dependencies"]
-        _run([*command, f"-Dversion.streams={self.version}", f"-DoutputDirectory={jars}"])
+        _run([*command, f"-Dversion.framework={self._version}", f"-DoutputDirectory={jars}"])
         (jars / ".complete").touch()
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A framework on the JVM. `state` is "heap" or "rocksdb"."""
+
+    name: str
+    jvm: Jvm
+    thread_count: int = 2
+    state: str = "rocksdb"
+    updates_windows: bool = False
+
+    @contextmanager
+    def running(self, *arguments: str) -> Iterator[Sequence[Program]]:
+        program = self.jvm.program()
+        with TemporaryDirectory(prefix="flowlog-bench-") as folder:
+            try:
+                program.send(*arguments, folder, str(self.thread_count), self.state)
+                yield [program]
+                program.send("stop")
+                program.wait_until(lambda: program.report("stopped") is not None, "stop", _STOP_S)
+            except BaseException:
+                self.jvm.close()
+                raise
 
 
 def python_with(packages: Sequence[str]) -> Path:
@@ -148,39 +149,24 @@ def _run(command: Sequence[str]) -> None:
 
 
 def cache_folder() -> Path:
-    """Where virtual environments and jars are kept between runs."""
+    """Where events, virtual environments and jars are kept between runs."""
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
     return Path(base) / "flowlog-benchmarks"
 
 
 FRAMEWORKS: Final[dict[str, Framework]] = {
-    "flowlog": PythonFramework("flowlog", "flowlog_program.py", jobs=tuple(JOBS)),
-    "flowlog-librdkafka": PythonFramework(
-        "flowlog, librdkafka", "flowlog_program.py", options=("--librdkafka",), jobs=tuple(JOBS)
-    ),
-    "flowlog-at-least-once": PythonFramework(
-        "flowlog, at least once", "flowlog_program.py", options=("--at-least-once",)
-    ),
-    "quix": PythonFramework(
-        "Quix Streams",
-        "quix_program.py",
-        ("quixstreams==3.28.1",),
-        share=0.1,
-        jobs=(*DRAINS, RESTORE),
-    ),
-    "faust": PythonFramework(
-        "Faust",
-        "faust_program.py",
-        ("faust-streaming==0.15.3", "faust-streaming-rocksdb==0.9.3", "aiokafka==0.14.0"),
-        share=0.02,
-        jobs=("map", "count", "tumbling", "hopping", "join", "rekey"),
-    ),
-    "bytewax": PythonFramework(
-        "Bytewax",
-        "bytewax_program.py",
-        ("bytewax==0.21.1", "confluent-kafka==2.12.2", "orjson==3.11.4"),
-        share=0.25,
-        ends_itself=True,
-    ),
-    "kafka-streams": JavaFramework("Kafka Streams", "kafka_streams", "4.3.0", jobs=tuple(JOBS)),
+    "flowlog": Flowlog("flowlog"),
+    # A new classic group waits for both workers, so no task moves while the clock runs.
+    "flowlog-2": Flowlog("flowlog, 2 processes", ("--classic",), process_count=2),
+    "flowlog-librdkafka": Flowlog("flowlog, librdkafka", ("--librdkafka",)),
+    "flowlog-at-least-once": Flowlog("flowlog, at least once", ("--processing=at_least_once",)),
+    "kafka-streams": Peer("Kafka Streams", Jvm("kafka_streams", "4.3.0"), updates_windows=True),
+    "flink": Peer("Flink SQL", Jvm("flink", "2.2.0")),
 }
+
+
+def close_peers() -> None:
+    """End the JVMs. A command that may have run a peer must call this before it exits."""
+    for framework in FRAMEWORKS.values():
+        if isinstance(framework, Peer):
+            framework.jvm.close()

@@ -4,30 +4,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from contextlib import closing
+from itertools import filterfalse
 from types import TracebackType
-from typing import Protocol, Self
+from typing import Self
 
 import confluent_kafka as ck
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from benchmarks.streams.events import PARTITION_COUNT
+from benchmarks.streams.events import PARTITION_COUNT, Row
 
 _READ_S = 60.0
 _COORDINATOR_S = 30.0
 _KEPT = {"retention.ms": "-1"}
-
-
-class Row(Protocol):
-    """What can be published."""
-
-    @property
-    def key(self) -> str: ...
-    @property
-    def at_ms(self) -> int: ...
-    @property
-    def partition(self) -> int: ...
-
-    def encoded(self) -> bytes: ...
 
 
 def create_topics(bootstrap: str, source: str, target: str) -> None:
@@ -55,18 +44,19 @@ def _create(bootstrap: str, new: list[NewTopic]) -> None:
 
 def publish(bootstrap: str, topic: str, rows: Iterable[Row]) -> int:
     """Write the rows; return how many records that made."""
-    producer = ck.Producer({"bootstrap.servers": bootstrap, "linger.ms": 20})
+    producer = ck.Producer(
+        {
+            "bootstrap.servers": bootstrap,
+            "linger.ms": 50,
+            "partitioner": "murmur2_random",
+            "max.in.flight": 1,  # A retry must not change the order.
+        }
+    )
     total = 0
-    for row in rows:
+    for key, value, timestamp_ms in rows:
         while True:
             try:
-                producer.produce(
-                    topic,
-                    key=row.key,
-                    value=row.encoded(),
-                    timestamp=row.at_ms,
-                    partition=row.partition,
-                )
+                producer.produce(topic, value, key, timestamp=timestamp_ms)
                 break
             except BufferError:
                 producer.poll(0.1)
@@ -125,32 +115,51 @@ def wait_coordinator(bootstrap: str, group: str, topic: str) -> None:
                 time.sleep(0.1)
 
 
-def read_all(bootstrap: str, topic: str) -> tuple[list[tuple[bytes, bytes]], float]:
-    """Every committed answer's key and value, and when the last was appended, in s since 1970."""
-    consumer = ck.Consumer(
-        {
-            "bootstrap.servers": bootstrap,
+def delete_topics(bootstrap: str, prefix: str) -> None:
+    """Delete a run's topics, so that the broker does not compact them during a later run."""
+    admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+    names = [name for name in admin.list_topics(timeout=30).topics if name.startswith(prefix)]
+    for future in admin.delete_topics(names).values():
+        future.result(30)
+
+
+class Output:
+    """The committed records of a topic, as far as they have been read."""
+
+    def __init__(self, bootstrap: str, topic: str) -> None:
+        self._bootstrap, self._topic = bootstrap, topic
+        self._offsets = dict.fromkeys(range(PARTITION_COUNT), 0)
+        self.keys: list[bytes] = []
+        self.values: list[bytes] = []
+        self.appended_s = 0.0
+        """When the last one was appended, in seconds since 1970."""
+
+    def read(self) -> Self:
+        """Add the records that were committed since the last call."""
+        settings = {
+            "bootstrap.servers": self._bootstrap,
             "group.id": "reader",
             "log_level": 0,
+            "enable.auto.commit": False,
             "enable.partition.eof": True,
             "fetch.queue.backoff.ms": 5,
+            "fetch.wait.max.ms": 5,
         }
-    )
-    records: list[tuple[bytes, bytes]] = []
-    last_ms = 0
-    try:
-        consumer.assign([ck.TopicPartition(topic, p, 0) for p in range(PARTITION_COUNT)])
-        left = set(range(PARTITION_COUNT))
+        with closing(ck.Consumer(settings)) as consumer:
+            for partition, offset in self._offsets.items():
+                consumer.assign([ck.TopicPartition(self._topic, partition, offset)])
+                self._read_partition(consumer, partition)
+        return self
+
+    def _read_partition(self, consumer: ck.Consumer, partition: int) -> None:
         deadline = time.monotonic() + _READ_S
-        while left:
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"read {len(records)} answers, and there are more")
-            for message in consumer.consume(10_000, 0.1):  # It waits for the last one in full.
-                if message.error() is not None:
-                    left.discard(message.partition())
-                else:
-                    records.append((message.key(), message.value()))
-                    last_ms = max(last_ms, message.timestamp()[1])
-    finally:
-        consumer.close()
-    return records, last_ms / 1000
+        while time.monotonic() < deadline:
+            messages = consumer.consume(1_000, 0.01)
+            if records := list(filterfalse(ck.Message.error, messages)):
+                self.keys += map(ck.Message.key, records)
+                self.values += map(ck.Message.value, records)
+                self._offsets[partition] = records[-1].offset() + 1
+                self.appended_s = max(self.appended_s, records[-1].timestamp()[1] / 1000)
+            if len(records) < len(messages):  # The end of the partition comes as an error.
+                return
+        raise TimeoutError(f"read {len(self.keys)} answers, and there are more")

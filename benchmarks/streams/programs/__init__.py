@@ -1,7 +1,5 @@
-"""One program a framework; each runs in its own environment and imports nothing from here.
+"""flowlog's programs. They import nothing of the harness, so that it adds nothing to their memory.
 
-Arguments: JOB BOOTSTRAP INPUT OUTPUT NAME FOLDER. A program prints `first SECONDS` (since 1970)
-when the first event reaches the user's function, and runs until SIGTERM. `join` finds its table in the
-topic INPUT-users. `restore` is `count`, and
-prints `restored SECONDS` when the stores are there.
+Arguments: JOB BOOTSTRAP INPUT OUTPUT NAME FOLDER. A program prints `first SECONDS` (since 1970) when
+it gets its first records, and `restored SECONDS` after a restore. It runs until SIGTERM.
 """

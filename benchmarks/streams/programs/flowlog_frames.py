@@ -1,41 +1,21 @@
-"""flowlog's jobs on frames, for `flowlog_program`."""
+"""flowlog's job on frames. It has its own module so that no other job loads Polars."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated
 
 import polars as pl
 
 import flowlog as fl
+from benchmarks.streams.programs.model import Bid
 
 
-def add(
-    job: str,
-    app: fl.App,
-    events: fl.Topic[str, Any],
-    target: str,
-    doubled: type,
-    say_first: Callable[[], object],
-) -> None:
-    """`doubled` is the class of the map's results."""
-    if job == "columns-map":
+def channel_totals(app: fl.App, bids: fl.Topic[str, Bid], target: str) -> None:
+    """The sum of each channel's bids of 1,000 or more."""
 
-        @app.stream(events, to=app.topic(target, value=doubled))
-        def double(frame: pl.DataFrame) -> pl.DataFrame:
-            say_first()
-            return frame.select("user", pl.col("ms") * 2, "_key", "_timestamp")
+    @app.stream(bids)
+    def partial(frame: pl.DataFrame) -> Annotated[pl.DataFrame, int]:
+        serious = frame.filter(pl.col("price") >= 1_000)
+        return serious.group_by(_key="channel").agg(pl.max("_timestamp"), value=pl.sum("price"))
 
-        return
-
-    @app.stream(events)
-    def partial_sums(frame: pl.DataFrame) -> Annotated[pl.DataFrame, int]:
-        say_first()
-        slow = frame.filter(pl.col("ms") >= 100)
-        return slow.group_by(_key="page").agg(pl.max("_timestamp"), value=pl.sum("ms"))
-
-    @app.table(partial_sums)
-    def sums(total: int, ms: int) -> int:
-        return total + ms
-
-    sums.to(app.topic(target, value=int))
+    app.table(partial, name="totals", agg=fl.agg(total=fl.sum(int))).to(target)

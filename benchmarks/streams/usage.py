@@ -1,0 +1,49 @@
+"""The CPU time and memory of processes over time. A run's bounds are known only afterwards."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Sequence
+from typing import Final, Self
+
+import numpy as np
+
+from benchmarks.servers import cpu_seconds, resident_mb
+
+SAMPLE_EVERY_S: Final = 0.05
+
+
+class Usage:
+    """Samples in a thread during a `with` block. Times are seconds since 1970."""
+
+    def __init__(self, pids: Sequence[int]) -> None:
+        self._pids = pids
+        self._samples: list[tuple[float, float]] = []
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._watch)
+        self.peak_mb = 0.0
+
+    def __enter__(self) -> Self:
+        self._sample()
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop.set()
+        self._thread.join()
+        self._sample()
+
+    def cpu_s(self, start_s: float, end_s: float) -> float:
+        """The CPU time that the processes used between two times."""
+        times, used = zip(*self._samples, strict=True)
+        before, after = np.interp([start_s, end_s], times, used)
+        return float(after - before)
+
+    def _watch(self) -> None:
+        while not self._stop.wait(SAMPLE_EVERY_S):
+            self._sample()
+
+    def _sample(self) -> None:
+        self._samples.append((time.time(), cpu_seconds(*self._pids)))
+        self.peak_mb = max(self.peak_mb, resident_mb(*self._pids) or 0.0)
