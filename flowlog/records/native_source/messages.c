@@ -62,46 +62,19 @@ PyObject *read_messages(PyObject *Py_UNUSED(module), PyObject *args) {
     return NULL;
 }
 
-static bool has_suffix(PyObject *object, const char *suffix, Py_ssize_t suffix_size) {
+bool strip_suffix(PyObject *object, Field suffix, long long *timestamp_ms, long long *offset) {
     Message *self = (Message *)object;
     if (Py_TYPE(object) != message_type || self->key == Py_None || self->value == Py_None) return false;
-    Py_ssize_t size = PyBytes_Size(self->value) - suffix_size;
-    return size >= 0 && memcmp(PyBytes_AsString(self->value) + size, suffix, (size_t)suffix_size) == 0;
-}
-
-PyObject *take_suffixed(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *messages, *suffix_bytes, *tag, *out;
-    Py_ssize_t at;
-    long long time_ms;
-    if (!PyArg_ParseTuple(args, "O!nSLOO!", &PyList_Type, &messages, &at, &suffix_bytes,
-                          &time_ms, &tag, &PyList_Type, &out))
-        return NULL;
-    const char *suffix = PyBytes_AsString(suffix_bytes);
-    Py_ssize_t suffix_size = PyBytes_Size(suffix_bytes);
-    for (; at < PyList_Size(messages); at++) {
-        PyObject *object = PyList_GetItem(messages, at);
-        if (object == NULL) return NULL;
-        if (!has_suffix(object, suffix, suffix_size)) break;
-        Message *self = (Message *)Py_NewRef(object); /* Making a tuple may run any finalizer. */
-        PyObject *signed_value = self->value;
-        PyObject *value = PyBytes_FromStringAndSize(PyBytes_AsString(signed_value),
-                                                    PyBytes_Size(signed_value) - suffix_size);
-        PyObject *time = NULL, *offset = NULL, *row = NULL;
-        if (value) {
-            self->value = value;
-            Py_DECREF(signed_value);
-            if (self->timestamp_ms > time_ms) time_ms = self->timestamp_ms;
-            if ((time = PyLong_FromLongLong(time_ms)) && (offset = PyLong_FromLongLong(self->offset)))
-                row = PyTuple_Pack(4, time, offset, tag, object);
-        }
-        bool is_added = row && PyList_Append(out, row) == 0;
-        Py_XDECREF(row);
-        Py_XDECREF(offset);
-        Py_XDECREF(time);
-        Py_DECREF(object);
-        if (!is_added) return NULL;
-    }
-    return PyLong_FromSsize_t(at);
+    const char *data = PyBytes_AsString(self->value);
+    Py_ssize_t size = Py_SIZE(self->value) - (Py_ssize_t)suffix.size;
+    if (size < 0 || memcmp(data + size, suffix.data, (size_t)suffix.size) != 0) return false;
+    PyObject *value = PyBytes_FromStringAndSize(data, size);
+    if (value == NULL) return false;
+    Py_DECREF(self->value);
+    self->value = value;
+    *timestamp_ms = self->timestamp_ms;
+    *offset = self->offset;
+    return true;
 }
 
 static void message_free(PyObject *object) {

@@ -63,7 +63,6 @@ static PyObject *check_records(PyObject *Py_UNUSED(module), PyObject *args) {
 
 static PyMethodDef functions[] = {
     {"read_messages", read_messages, METH_VARARGS, NULL},
-    {"take_suffixed", take_suffixed, METH_VARARGS, NULL},
     {"murmur2", hash_key, METH_O, NULL},
     {"check_records", check_records, METH_VARARGS, NULL},
     {0},
@@ -82,6 +81,7 @@ static PyTypeObject *add_type(PyObject *module, PyType_Spec *spec) {
 PyMODINIT_FUNC PyInit__native(void) {
     PyObject *module = PyModule_Create(&definition);
     if (module && (message_type = add_type(module, &message_spec)) &&
+        add_type(module, &dataclass_json_spec) && add_type(module, &sorted_rows_spec) &&
         add_type(module, &batcher_spec) && add_type(module, &columns_spec))
         return module;
     Py_XDECREF(module);

@@ -49,10 +49,13 @@ bool close_batch(OpenBatch *open);
 
 void free_object(PyObject *self);
 
+extern PyType_Spec dataclass_json_spec, sorted_rows_spec;
 extern PyTypeObject *message_type;
 extern PyType_Spec message_spec, batcher_spec, columns_spec;
 PyObject *read_messages(PyObject *module, PyObject *args);
 PyObject *hash_key(PyObject *module, PyObject *key);
-PyObject *take_suffixed(PyObject *module, PyObject *args);
+/* If this is a `Message` with a key and the suffix, take that off its value, and give its timestamp
+ * and offset. False may come with an error. */
+bool strip_suffix(PyObject *object, Field suffix, long long *timestamp_ms, long long *offset);
 
 #endif

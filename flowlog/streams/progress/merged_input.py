@@ -10,10 +10,8 @@ from __future__ import annotations
 
 import struct
 from base64 import b64decode, b64encode
-from bisect import bisect_left
 from collections.abc import Sequence
 from math import ceil
-from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.records.native import codec
@@ -21,6 +19,7 @@ from flowlog.records.native import codec
 from .inputs import MANY_MESSAGES, InputTopic
 from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, signature, take_signature
 from .order import TopicOrder
+from .sorted_rows import Row, SortedRows
 
 HELD_MAX: Final = 200_000
 """The most messages held for slow writers; beyond this, the earliest is released anyway."""
@@ -29,9 +28,6 @@ DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
 
 _MARK: Final = -1
 _DONE: Final = struct.Struct(">HI")
-
-_Row = tuple[Any, int, int, Any]
-"""The time that a message is sorted by (see `_sort_time`), its offset, its writer, and the message."""
 
 
 def unpack_done(done: str, offset: int) -> dict[int, int]:
@@ -50,6 +46,7 @@ class MergedInput(InputTopic):
         "_last",
         "_next_offset",
         "_rows",
+        "_taken_ms",
         "order",
     )
 
@@ -68,9 +65,9 @@ class MergedInput(InputTopic):
         """
         super().__init__(name, lambda message: 0, is_table=is_table)
         self.order = order
-        self._rows: list[_Row] = []
-        """Sorted; those before `_at` are taken."""
-        self._last: dict[int, _Row] = {}
+        self._rows = self._new_rows()
+        self._taken_ms = -1
+        self._last: dict[int, Row] = {}
         """Each writer's last record."""
         self._end_offset = offset
         self._next_offset: int | None = offset
@@ -83,16 +80,17 @@ class MergedInput(InputTopic):
         self._carried_ms = -1.0
 
     def __len__(self) -> int:
-        return len(self._rows) - self._at
+        return len(self._rows)
+
+    def _new_rows(self) -> SortedRows:
+        return codec.SortedRows() if codec and not self.adjusts_times else SortedRows()
 
     # Messages
 
     def _append(self, messages: Sequence[Any]) -> None:
-        del self._rows[: self._at]
-        self._at = 0
-        rows: list[_Row] = []
+        rows, old_count = self._rows, len(self)
         last, done, first_offset = self._last, self._done, messages[0].offset()
-        is_native = codec and type(messages) is list and type(messages[0]) is codec.Message
+        is_native = codec and type(messages[0]) is codec.Message
         if not self._rows or self._rows[0][0] > self._carried_ms:
             self._carried.clear()
         at, carried, adjusts_times = 0, self._carried, self.adjusts_times
@@ -100,7 +98,7 @@ class MergedInput(InputTopic):
             message = messages[at]
             offset, at = message.offset(), at + 1
             if message.key() is None:
-                rows.append((self._note_mark(message), offset, _MARK, message))
+                rows.add(self._note_mark(message), offset, _MARK, message)
                 continue
             writer, time_ms = take_signature(message), message.timestamp()[1]
             if offset < done.get(writer, 0):
@@ -115,16 +113,16 @@ class MergedInput(InputTopic):
                 self._carried_ms = max(self._carried_ms, time_ms)
             elif carried:
                 time_ms = max(time_ms, carried.get(message.key(), -1))
-            rows.append((time_ms, offset, writer, message))
+            last[writer] = row = time_ms, offset, writer, message
+            rows.add(*row)
             if is_native and writer != UNKNOWN_WRITER and not (carried or adjusts_times):
-                # the rest of the writer's run
-                at = codec.take_suffixed(messages, at, signature(writer), time_ms, writer, rows)
-            last[writer] = rows[-1]
+                at = rows.add_run(messages, at, signature(writer))
+                last[writer] = rows[-1]
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
-        if rows:
-            self.sizes.add_sorted(rows)
-            self._insert(rows)
+        if len(rows) > old_count:
+            self.sizes.add_sorted(rows, old_count)
+            rows.merge()
             last_offset = max((row[1] for row in last.values()), default=-1)
             self.order.note_buffered(last_offset=last_offset, latest_ms=int(self._rows[-1][0]))
 
@@ -138,15 +136,9 @@ class MergedInput(InputTopic):
         last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
         return max(time_ms, last[0] if last else -1)
 
-    def _has(self, row: _Row) -> bool:
-        at = bisect_left(self._rows, row[:2])
-        return at < len(self._rows) and self._rows[at] is row
-
-    def _insert(self, rows: list[_Row]) -> None:
-        """Merge rows into the buffer, sorting only the part that they overlap."""
-        rows.sort()
-        overlap = slice(bisect_left(self._rows, rows[0]), bisect_left(self._rows, rows[-1]))
-        self._rows[overlap] = sorted(self._rows[overlap] + rows)
+    def _has(self, row: Row) -> bool:
+        at = self._rows.count_before(*row[:2])
+        return at < len(self) and self._rows[at][3] is row[3]
 
     def weigh(self, messages: Sequence[Any]) -> None:
         self.rescale()
@@ -155,7 +147,7 @@ class MergedInput(InputTopic):
             self.order.has_overflowed = True
 
     def _head_place(self) -> tuple[int, ...]:
-        return self._rows[self._at][:2]
+        return self._rows[0][:2]
 
     @property
     def _held_max(self) -> int:
@@ -164,17 +156,17 @@ class MergedInput(InputTopic):
     def clear(self) -> None:
         self._end_offset = self.next_offset
         super().clear()
-        self._rows = []
+        self._rows = self._new_rows()
         self._last.clear()
         self.order.clear()
 
     @property
     def head_ms(self) -> int:
-        return int(self._rows[self._at][0])
+        return int(self._rows[0][0])
 
     @property
     def last_ms(self) -> int:
-        return int(self._rows[self._at - 1][0])
+        return self._taken_ms
 
     @property
     def until_ms(self) -> int:
@@ -182,39 +174,37 @@ class MergedInput(InputTopic):
 
     @property
     def ready_count(self) -> int:
-        return bisect_left(self._rows, (self.until_ms + 1,), self._at) - self._at
+        return self._rows.count_before(self.until_ms + 1)
 
     @property
     def undelayed_count(self) -> int:
         if self.order.delay is None:
             return len(self)
-        end = bisect_left(self._rows, (self.order.delay.until_ms + 1,), self._at)
+        end = self._rows.count_before(self.order.delay.until_ms + 1)
         while end < len(self._rows) and self._rows[end][2] == _MARK:
             end += 1
-        return max(end - self._at, len(self) - int(DELAYED_MAX * self.scale))
-
-    def take(self, limit: int) -> Sequence[Any]:
-        return self._take_to(self._at + limit)
+        return max(end, len(self) - int(DELAYED_MAX * self.scale))
 
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
-        end = bisect_left(self._rows, (end_ms,), self._at)
-        return self._take_to(min(max(end, self._at + 1), self._at + limit))
+        return self.take(min(max(self._rows.count_before(end_ms), 1), limit))
 
-    def _take_to(self, end: int) -> Sequence[Any]:
-        if (excess := len(self) - self._held_max) > 0:  # No more than that goes out of order.
-            ready = bisect_left(self._rows, (self.order.received.until_ms + 1,), self._at)
-            end = min(end, max(ready, self._at + excess))
-        rows = self._rows[self._at : end]
-        self._check_order(rows)
-        self._at += len(rows)
-        self.progress.note_taken(len(rows))
+    def take(self, limit: int) -> Sequence[Any]:
+        rows = self._rows
+        count = min(limit, len(rows))
+        if (excess := len(rows) - self._held_max) > 0:  # No more than that goes out of order.
+            count = min(count, max(rows.count_before(self.order.received.until_ms + 1), excess))
+        self._check_order(count)
+        if count:
+            self._taken_ms = int(rows[count - 1][0])
+        messages, last_offsets = rows.take(count)
+        self.progress.note_taken(count)
         self._next_offset = None
-        for writer, offset in dict(map(itemgetter(2, 1), rows)).items():
+        for writer, offset in last_offsets.items():
             self._done[writer] = offset + 1
-        return list(map(itemgetter(3), rows))
+        return messages
 
-    def _check_order(self, rows: Sequence[_Row]) -> None:
-        """A subclass may refuse these rows, which then stay unprocessed."""
+    def _check_order(self, count: int) -> None:
+        """A subclass may refuse so many next rows, which then stay unprocessed."""
 
     # Commits
 
@@ -222,8 +212,7 @@ class MergedInput(InputTopic):
     def next_offset(self) -> int:
         """The offset below which all messages are processed."""
         if self._next_offset is None:
-            waiting = map(itemgetter(1), self._rows[self._at :])
-            self._next_offset = min(waiting, default=self._end_offset)
+            self._next_offset = self._rows.lowest_offset() if self else self._end_offset
         return self._next_offset
 
     def pack_done(self) -> str:

@@ -118,12 +118,12 @@ class RoutedInput(MergedInput):
         super().clear()
         self._recent, self._older = {}, {}
 
-    def _check_order(self, rows: Sequence[tuple[Any, ...]]) -> None:
+    def _check_order(self, count: int) -> None:
         """Raises StateError if a key's record was overtaken by a newer one from a higher partition."""
         if len(self._recent) > RECENT_KEYS:
             self._recent, self._older = {}, self._recent
         recent, older, size = self._recent, self._older, _HEAD.size
-        for row in rows if self._checks_order else ():
+        for row in map(self._rows.__getitem__, range(count)) if self._checks_order else ():
             if key := row[3].key():
                 head, last = row[3].value()[:size], recent.get(key) or older.get(key)
                 if last and head < last:  # A head begins with the partition and the offset.
@@ -142,8 +142,8 @@ class RoutedInput(MergedInput):
                 " then correct the key's rows if they depend on the order",
             )
 
-    def _take_to(self, end: int) -> Sequence[Any]:
-        messages = list(super()._take_to(end))
+    def take(self, limit: int) -> Sequence[Any]:
+        messages = list(super().take(limit))
         for at, copy in enumerate(messages):
             if copy.key() is not None:
                 message = messages[at] = RoutedMessage(self._input, copy)

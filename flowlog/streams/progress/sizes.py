@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from typing import Any, Final
 
+from .sorted_rows import SortedRows
+
 STRIDE_MAX: Final = 64
 """At least one message in so many is measured."""
 SAMPLE_MIN: Final = 16
@@ -30,10 +32,11 @@ class Sizes:
         for at, count in _sample(len(messages), messages[0].offset()):
             self._push((messages[at].offset(),), messages[at], count)
 
-    def add_sorted(self, rows: Sequence[tuple[int, int, int, Any]]) -> None:
-        """Rows of a `MergedInput`, which are taken by time and offset."""
-        for at, count in _sample(len(rows), rows[0][1]):
-            self._push(rows[at][:2], rows[at][3], count)
+    def add_sorted(self, rows: SortedRows, begin: int) -> None:
+        """The new rows of a `MergedInput`, which are taken by time and offset."""
+        for at, count in _sample(len(rows) - begin, rows[begin][1]):
+            row = rows[begin + at]
+            self._push(row[:2], row[3], count)
 
     def drop_before(self, head: tuple[int, ...] | None) -> None:
         """The messages before this place are taken; None: all."""

@@ -12,6 +12,7 @@ import msgspec
 
 from flowlog.streams.errors import StateError
 
+from .dataclass_json import fast_decoder, fast_encoder, is_native
 from .exact import proof_for
 from .losses import losses
 from .serde import Serde
@@ -85,6 +86,9 @@ def with_round_trips(
         return decode(data) if shape is None else reshape(decode(data), shape)
 
     read = decode_shaped if keeps_shapes else decode_padded if keeps_zones else decode
+    if is_native(encode) and is_native(decode):
+        write = fast_encoder(serde.type, encode_and_check, only_exact=True)
+        return replace(serde, encode=write, decode=fast_decoder(serde.type, read))
     return replace(serde, encode=encode_and_check, decode=read)
 
 

@@ -39,6 +39,7 @@ def json_serde(value_type: Any) -> Serde[Any]:
     import msgspec
     import msgspec.inspect
 
+    from .dataclass_json import fast_decoder, fast_encoder
     from .numbers import encode_json, json_decoder, plain_number
 
     try:
@@ -58,8 +59,8 @@ def json_serde(value_type: Any) -> Serde[Any]:
     return Serde(
         f"json:{type_name(value_type)}",
         value_type,
-        encode,
-        decode,
+        fast_encoder(value_type, encode),
+        fast_decoder(value_type, decode),
         format="json",
         needs_check=True,
         is_immutable=_is_immutable(value_type),

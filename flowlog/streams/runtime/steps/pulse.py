@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from flowlog.streams.serdes.dataclass_json import is_native
 from flowlog.streams.serdes.serde import Serde
 
 T = TypeVar("T")
@@ -54,7 +55,7 @@ class Pulse:
 
     def before_serde(self, serde: Serde[T]) -> Serde[T]:
         """Wrap a store's JSON serde: its type may have slow validators or serializers."""
-        if serde.format != "json":
+        if serde.format != "json" or is_native(serde.encode):
             return serde
         return replace(
             serde, encode=self._before_one(serde.encode), decode=self._before_one(serde.decode)

@@ -1,0 +1,171 @@
+"""Faster JSON for plain dataclasses, by the native codec. msgspec remains the definition.
+
+The native code reads and writes objects, short numbers and text without escapes. It hands any other
+field to msgspec, and the whole value to a fallback if anything is wrong or unusual. So a part may be
+read twice, and classes that run code of their own while they are read are left to msgspec.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import types
+import typing
+from collections.abc import Callable, Collection
+from datetime import datetime, time
+from enum import IntFlag
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from flowlog.records.native import codec
+
+from .exact import atoms_of, proof_for
+
+Decode = Callable[[bytes], Any]
+Encode = Callable[[Any], bytes]
+
+FIELDS_MAX: Final = 64
+DEPTH_MAX: Final = 4
+
+
+class Trait(IntFlag):
+    """What the native code may do with a value by itself."""
+
+    TAKES_NONE = 1
+    TAKES_BOOL = 2
+    TAKES_INT = 4
+    TAKES_FLOAT = 8
+    TAKES_STR = 16
+    IS_UNUSED = 32
+    """It is checked, but not kept."""
+    HAS_ONLY_FIELDS = 64
+    """An object with further attributes goes to the fallback."""
+
+
+_TRAITS: Final[dict[Any, Trait]] = {
+    types.NoneType: Trait.TAKES_NONE,
+    bool: Trait.TAKES_BOOL,
+    int: Trait.TAKES_INT,
+    float: Trait.TAKES_FLOAT,
+    str: Trait.TAKES_STR,
+}
+_UNIONS: Final = (typing.Union, types.UnionType)
+_CONTAINERS: Final = (list, dict, set, frozenset, tuple)
+_HOOKS: Final = ("__post_init__", "__getattr__", "__getattribute__", "__new__", "__del__")
+
+
+class _Part(NamedTuple):
+    """A value or a field, as `DataclassJson` takes it."""
+
+    name: str
+    traits: int
+    convert: Any
+    make_default: Any = None
+    dataclass: Any = None
+    fields: tuple[Any, ...] = ()
+
+
+def is_native(function: Callable[[Any], Any]) -> bool:
+    """Whether a serde's function comes from here. Its type then has no slow code of its own."""
+    return bool(codec) and type(getattr(function, "__self__", None)) is codec.DataclassJson
+
+
+def fast_decoder(value_type: Any, fallback: Decode, only: Collection[str] | None = None) -> Decode:
+    """A function like `fallback`. With `only`, it checks all fields, but may leave others unset."""
+    if not (codec and _is_plain_class(value_type)):
+        return fallback
+    whole = _describe(value_type, lambda kind: msgspec.json.Decoder(kind).decode)
+    fields = tuple(
+        one if only is None or one.name in only else _unused(one) for one in whole.fields
+    )
+    whole = whole._replace(convert=msgspec.json.Decoder(msgspec.Raw).decode, fields=fields)
+    return typing.cast(Decode, codec.DataclassJson(whole, fallback).decode)
+
+
+def fast_encoder(value_type: Any, fallback: Encode, *, only_exact: bool = False) -> Encode:
+    """A function like `fallback`. With `only_exact`, that gets each value that `exact` cannot prove."""
+    if not (codec and _is_plain_class(value_type)):
+        return fallback
+    encode = msgspec.json.Encoder().encode
+
+    def encoder_of(kind: Any) -> Callable[[Any], bytes | None]:
+        is_exact = proof_for(kind)
+        return (lambda value: encode(value) if is_exact(value) else None) if only_exact else encode
+
+    whole = _describe(value_type, encoder_of, only_fields=only_exact)
+    return typing.cast(Encode, codec.DataclassJson(whole, fallback).encode)
+
+
+def _unused(part: _Part) -> _Part:
+    return part._replace(
+        traits=part.traits | Trait.IS_UNUSED, fields=tuple(map(_unused, part.fields))
+    )
+
+
+def _describe(kind: Any, converter_of: Callable[[Any], Any], *, only_fields: bool = False) -> _Part:
+    members = _members(kind)
+    traits = sum(trait for one, trait in _TRAITS.items() if one in members)
+    dataclass: Any = next(filter(dataclasses.is_dataclass, members), None)
+    if dataclass is None:
+        return _Part("", traits, converter_of(kind))
+    hints = typing.get_type_hints(dataclass, include_extras=True)
+    fields = tuple(
+        _describe(hints[one.name], converter_of, only_fields=only_fields)._replace(
+            name=one.name, make_default=_default_maker(one)
+        )
+        for one in dataclasses.fields(dataclass)
+    )
+    if only_fields and dataclass.__dictoffset__:
+        traits |= Trait.HAS_ONLY_FIELDS
+    return _Part("", traits, None, None, dataclass, fields)
+
+
+def _default_maker(field: dataclasses.Field[Any]) -> Any:
+    """Any other factory may count its calls, so only the fallback calls it."""
+    if (default := field.default) is not dataclasses.MISSING:
+        return lambda: default
+    return field.default_factory if field.default_factory in _CONTAINERS else None
+
+
+def _members(kind: Any) -> tuple[Any, ...]:
+    return typing.get_args(kind) if typing.get_origin(kind) in _UNIONS else (kind,)
+
+
+def _is_plain_class(kind: Any, *around: Any) -> bool:
+    """`around` holds the enclosing classes."""
+    if type(kind) is not type or not dataclasses.is_dataclass(kind) or kind in around:
+        return False
+    if any(hook in vars(base) for base in kind.__mro__[:-1] for hook in _HOOKS):
+        return False
+    try:
+        hints = typing.get_type_hints(kind, include_extras=True)
+    except NameError:
+        return False
+    names = [one.name for one in dataclasses.fields(kind)]
+    fits = len(around) < DEPTH_MAX and 0 < len(names) <= FIELDS_MAX
+    return fits and all(
+        _is_plain_attribute(kind, name) and _is_plain_field(hints[name], kind, *around)
+        for name in names
+    )
+
+
+def _is_plain_attribute(kind: type, name: str) -> bool:
+    found = type(inspect.getattr_static(kind, name, None))
+    is_computed = hasattr(found, "__get__") or hasattr(found, "__set__")
+    is_stored = found is types.MemberDescriptorType or not is_computed
+    return is_stored and name.isascii() and not name.startswith("_")
+
+
+def _is_plain_field(kind: Any, *around: Any) -> bool:
+    others = [one for one in _members(kind) if one is not types.NoneType]
+    return _has_no_objects(kind) or (len(others) == 1 and _is_plain_class(others[0], *around))
+
+
+def _has_no_objects(kind: Any) -> bool:
+    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    if origin is typing.Annotated:
+        return _has_no_objects(arguments[0])
+    if origin in (*_UNIONS, *_CONTAINERS):
+        return bool(arguments) and all(one is ... or _has_no_objects(one) for one in arguments)
+    return origin is typing.Literal or kind in (datetime, time) or atoms_of(kind) is not None
