@@ -593,7 +593,14 @@ def _function(head: str, body: Iterator[str] | list[str], result: str) -> list[s
     ]
 
 
-_COUNT: Final = _Part(int, 0, store="s.{p} += 1", merge="a.{p} += b.{p}", undo_store="s.{p} -= 1", group_store="s.{p} += {n}")
+_COUNT: Final = _Part(
+    int,
+    0,
+    store="s.{p} += 1",
+    merge="a.{p} += b.{p}",
+    undo_store="s.{p} -= 1",
+    group_store="s.{p} += {n}",
+)
 _BINS: Final = _Part(
     dict[int, int],
     {},
@@ -738,7 +745,14 @@ def _distinct(kind: Any) -> _Part:
 
 def _collect(kind: Any) -> _Part:
     kind = _stored(kind)
-    return _Part(list[kind], [], store="s.{p}.append({x})", merge="a.{p} += b.{p}", group_store="s.{p} += {x}s", is_exact=False)
+    return _Part(
+        list[kind],
+        [],
+        store="s.{p}.append({x})",
+        merge="a.{p} += b.{p}",
+        group_store="s.{p} += {x}s",
+        is_exact=False,
+    )
 
 
 def _ranking(kind: Any) -> _Part:

@@ -9,13 +9,13 @@ the hash are stored formats, so they are defined here; the package `datasketch` 
 
 from __future__ import annotations
 
-from heapq import nlargest
 from bisect import insort
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from hashlib import blake2b
+from heapq import nlargest
 from typing import Any, Final
 from uuid import UUID
 

@@ -14,6 +14,7 @@ from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, is_message
 from flowlog.schema.arrow import arrow_type
 from flowlog.streams.records import Headers
+from flowlog.streams.serdes.field_reader import FieldReader, field_reader
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, models_in, type_name
 
@@ -23,6 +24,11 @@ from .flat import FlatClass, flat_class
 HEADERS: Final = pa.large_list(pa.struct([("key", TEXT), ("value", BINARY)]))
 RECORD_COLUMNS: Final = ("_key", "_timestamp", "_partition", "_offset", "_headers", "_deleted")
 _MS: Final = pa.timestamp("ms", "UTC")
+_STORED_TYPES: Final = {
+    pa.bool_(): pa.int64(),
+    **{one: one for one in (pa.int64(), pa.float64(), TEXT)},
+}
+"""By the type of a frame's column, that of the buffers which a `FieldReader` gives for it."""
 
 
 def is_untyped(serde: Serde[Any]) -> bool:
@@ -67,7 +73,7 @@ class ValueColumns:
 
     def __init__(self, serde: Serde[Any]) -> None:
         """Raises ConfigError if the type cannot be columns."""
-        self._type = serde.row_type or serde.type
+        self._serde, self._type = serde, serde.row_type or serde.type
         self._declared = _Declared(self._type)
         codec = self._declared.codec
         self.names = codec.type.names if isinstance(codec, RecordCodec) else ["value"]
@@ -82,6 +88,31 @@ class ValueColumns:
         codec, values = self._declared.codec, self._declared.unpacked(values)
         arrays = codec.arrays(values) if isinstance(codec, RecordCodec) else [codec.array(values)]
         return dict(zip(self.names, arrays, strict=True))
+
+    def read(self, encoded: list[Any]) -> tuple[dict[str, Any], dict[str, list[Any]]] | None:
+        """Like `arrays`, from encoded values and without building them; None if that is needed.
+
+        Also returns the fields that it had to build, such as datetimes.
+        """
+        codec, arrays, built = self._declared.codec, {}, {}
+        columns = self._reader and self._reader.columns(encoded)
+        if not columns or not isinstance(codec, RecordCodec):
+            return None
+        for name, part, column in zip(self.names, codec.parts, columns, strict=True):
+            if isinstance(column, list):
+                arrays[name], built[name] = part.array(column), column
+            elif part.type in _STORED_TYPES:
+                buffers = list(map(pa.py_buffer, (column.validity, column.cells, column.data)))
+                kind = _STORED_TYPES[part.type]
+                array = pa.Array.from_buffers(kind, column.length, buffers[: kind.num_buffers])
+                arrays[name] = array if kind == part.type else array.cast(part.type)
+            else:
+                return None
+        return arrays, built
+
+    @cached_property
+    def _reader(self) -> FieldReader | None:
+        return field_reader(self._serde, [(name,) for name in self.names])
 
     def values(self, table: Any) -> list[Any]:
         """The reverse of `arrays`. Raises whatever the type raises for a row that it refuses."""

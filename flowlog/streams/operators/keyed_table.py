@@ -14,10 +14,10 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 
-from .fold import Fold, inlined
-from .operator import Table
 from .column_batch import Group
+from .fold import Fold, inlined
 from .group_fold import GroupUpdate, fold_groups
+from .operator import Table
 from .rows import LEFT, OnFailure, Row
 
 

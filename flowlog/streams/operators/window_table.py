@@ -37,8 +37,8 @@ from flowlog.streams.windows.kinds import GridWindow
 from flowlog.streams.windows.open_windows import OpenWindows
 from flowlog.streams.windows.stored import stored_starts
 
-from .fold import Fold, inlined
 from .column_batch import Group
+from .fold import Fold, inlined
 from .group_fold import GroupUpdate, fold_groups
 from .rows import LEFT, OnFailure, Row
 from .windowed import Waiting, WindowedFold

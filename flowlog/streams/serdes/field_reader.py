@@ -75,11 +75,12 @@ class FieldReader:
         root, converted = found
         return [converted.get(at := self._places[p]) or self._list(root, at) for p in self._paths]
 
-    def columns(self, values: list[bytes | None]) -> list[Column] | None:
-        """Like `lists`, with the fields as they are stored: a datetime is text."""
+    def columns(self, values: list[bytes | None]) -> list[Column | list[Any]] | None:
+        """Like `lists`, but a plain number, bool or text stays a `Column`."""
         if (found := self._read(values)) is None:
             return None
-        return [_column_at(found[0], self._places[path]) for path in self._paths]
+        root, converted = found
+        return [converted.get(at := self._places[p]) or _column_at(root, at) for p in self._paths]
 
     def _read(self, values: list[bytes | None]) -> tuple[Column, dict[_Place, Any]] | None:
         if (root := read_columns("json", self._shape, values)) is None:

@@ -20,8 +20,8 @@ from flowlog.streams.column_functions import (
     column_function,
 )
 from flowlog.streams.serdes.field_reader import field_reader
-from flowlog.streams.serdes.serde import Converted, Serde
-from flowlog.streams.serdes.typed_json import is_dict
+from flowlog.streams.serdes.serde import Converted
+from flowlog.streams.serdes.typed_json import is_dict, json_serde, may_hold_datetimes
 
 from .nodes import Node, OperatorNode
 from .rekeying import leads_to_state
@@ -114,7 +114,7 @@ class _Planner:
             return BatchPlan(source, steps=steps)
         functions = [time, *(one for step in steps for one in step.functions())]
         names = sorted({name for one in functions if one for name in one.fields})
-        return BatchPlan(source, steps=steps, time=time, read=_reader(self._serde, names))
+        return BatchPlan(source, steps=steps, time=time, read=_reader(source, names))
 
     def _step(self, node: Node) -> BatchStep:
         if node.group_fold is not None and not node.window_bytes:
@@ -144,7 +144,14 @@ class _Planner:
         return found
 
 
-def _reader(serde: Serde[Any], names: Sequence[str]) -> ReadFields:
+def _reader(source: Source, names: Sequence[str]) -> ReadFields:
+    serde = source.topic.value_serde
+    # See `with_round_trips`: a value in a repartition topic may have its time zones as padding.
+    may_be_padded = (
+        source.is_repartition and serde.format == "json" and may_hold_datetimes(serde.type)
+    )
+    if may_be_padded:
+        serde = json_serde(serde.type)
     if serde.type in SCALARS and serde.format != "other" and set(names) <= {WHOLE}:
         return lambda values: {WHOLE: list(map(serde.decode, values))}
     # A dict raises KeyError for a missing field, where a column has None.
@@ -153,7 +160,8 @@ def _reader(serde: Serde[Any], names: Sequence[str]) -> ReadFields:
         raise _NeedsRecordsError
 
     def read(values: list[Any]) -> Fields:
-        if (columns := reader.lists(values)) is None:
+        is_padded = may_be_padded and any(value[-1:] == b"\t" for value in values)
+        if is_padded or (columns := reader.lists(values)) is None:
             raise ValueError("a value is bad or unusual")
         return dict(zip(names, columns, strict=True))
 

@@ -26,7 +26,11 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
         fuser = PartialFuser(source.topic.name, topology, sub, off, checks)
         is_unused = source.node in off and not source.is_repartition
         segment = fuser.fuse_nothing() if is_unused else fuser.fuse_input(source)
-        return replace(source, segment=segment, is_partial=segment.source != source.segment.source or source.is_partial)
+        return replace(
+            source,
+            segment=segment,
+            is_partial=segment.source != source.segment.source or source.is_partial,
+        )
 
     def stage_of(sub: SubTopology, stage: Stage) -> Stage:
         node, fuser = stage.node, PartialFuser(stage.node.name, topology, sub, off, checks)

@@ -143,7 +143,9 @@ def _made_from(ts: str | Callable[[Any], Any], reader: TimestampOf) -> Timestamp
 
 
 def declared_ts(reader: TimestampOf) -> Any:
-    """The `ts=` whose results a reader passes through `timestamp_ms_of`; else the reader itself."""
+    """The field or function that a reader was made from; the reader itself if that is unknown."""
+    if isinstance(reader, attrgetter):
+        return reader.__reduce__()[1][0]
     return getattr(reader, "ts", reader)
 
 

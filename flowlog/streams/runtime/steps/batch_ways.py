@@ -1,32 +1,45 @@
-"""The short ways of a step on frames: from a topic's messages, and to the rows of its topics.
+"""The fast paths that take a batch of messages as columns; `topology/batch_plan` says where they apply.
 
-They pass the generated code by, so they take only batches for which that code would do nothing but
-decode and encode. Any other batch goes the usual way, with the same results.
+They bypass the generated code, so they take only batches in which no record fails to decode or needs
+a closer look at its time. Any other batch goes the usual way, which also reports the errors.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import compress, count
+from operator import attrgetter, sub
+from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.records.native import codec
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.frame_step import FrameStep
-from flowlog.streams.records import TIMESTAMP_MAX_MS
+from flowlog.streams.progress.mark_writer import SentTime
+from flowlog.streams.progress.marks import EVERYTHING, time_in, with_time
+from flowlog.streams.records import TIMESTAMP_MAX_MS, timestamp_ms_of
 from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
-from flowlog.streams.time_units import MODERN_MS
-from flowlog.streams.topology.nodes import FrameNode, Node
-from flowlog.streams.topology.topology import Source
+from flowlog.streams.topology.batch_plan import BatchPlan, BatchStep
+from flowlog.streams.topology.nodes import Node, OperatorNode
+from flowlog.streams.topology.topics import declared_ts
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline
 
 Run = Callable[[Sequence[Any]], None]
+Effect = Callable[[], None]
+
+COLUMN_ROWS_MIN: Final = 64
+"""Fewer records are faster one by one."""
+SAFE_BYTES: Final = 16_384
+"""A larger record stands for no others: its repartition topic might refuse it."""
 
 
-def writers_of(node: FrameNode, outputs: Outputs) -> list[Run]:
+def writers_of(node: Node, outputs: Outputs) -> list[Run]:
     """See `FrameStep.writers`."""
     topics = node.sink_topics
     is_plain = len(topics) == len(node.children) and all(
@@ -38,48 +51,45 @@ def writers_of(node: FrameNode, outputs: Outputs) -> list[Run]:
     return [outputs.extend_to(topic.name) for topic in topics] if is_plain else []
 
 
-def reads_alone(source: Source, node: Node) -> bool:
-    """Whether a topic's records go to this step and nowhere else, just as they are."""
-    root, topic = source.node, source.topic
-    is_plain = root.decodes_stream and root.owner is None and not source.is_repartition
-    is_converted = any(isinstance(one, Converted) for one in (topic.key_serde, topic.value_serde))
-    return is_plain and not is_converted and root.children == [node]
-
-
-class _FieldNames:
-    """A value each of whose fields holds its own name."""
-
-    def __getattr__(self, name: str) -> str:
-        return name
-
-
-class FrameWay:
-    """Runs a step on frames over the messages of its task's only topic."""
+class BatchWay:
+    """Takes the messages of its task's only topic."""
 
     def __init__(
-        self,
-        pipeline: Pipeline,
-        source: Source,
-        step: FrameStep,
-        aheads: Sequence[Callable[[int], bool]],
-        *,
-        usual: Run,
-        then: Run,
+        self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
     ) -> None:
-        """`usual` runs the topic's segment, and `then` that after the step."""
-        self._pipeline, self._step, self._aheads = pipeline, step, aheads
-        self._usual, self._then = usual, then
-        self._counts = pipeline.tally.steps[source.node.children[0].name]
-        self._decode = strict_form(source.topic.value_serde.decode)
-        self._timestamp_of = read = source.topic.timestamp_of
-        self._time_field = read(_FieldNames()) if isinstance(read, attrgetter) else None
+        """`usual` runs the topic's segment, whose `TimeArguments` are `arguments`."""
+        self._pipeline, self._plan, self._usual = pipeline, plan, usual
+        self._topic, segment = plan.source.topic, plan.source.segment
+        self._units = [arguments[name] for name in segment.units]
+        self._aheads = {owner: arguments[name] for name, owner in segment.aheads.items()}
+        self._sent: dict[str, SentTime] = {
+            topic.name: arguments[name] for name, topic in segment.clocks.items()
+        }
+        self._moves_time = arguments["leads"] or not plan.source.is_repartition
+
+    def _check_times(self, earliest_ms: int, latest_ms: int, written: str | None = None) -> None:
+        """Raises ValueError unless they simply move the clock of the input, or of a written topic."""
+        floor_ms = max((unit.floor_ms for unit in self._units), default=0)
+        is_time = floor_ms <= earliest_ms and latest_ms <= TIMESTAMP_MAX_MS
+        if not is_time or self._aheads[written].is_beyond(latest_ms):
+            raise ValueError("a time needs a closer look")
+
+    def _count(self, node: Node, record_count: int) -> None:
+        self._pipeline.tally.steps[node.name]["records"] += record_count
+
+
+class FrameWay(BatchWay):
+    """Gives the batch to a step on frames."""
 
     def run(self, messages: Sequence[Any]) -> None:
         """Process a batch."""
-        pipeline = self._pipeline
+        pipeline, node = self._pipeline, self._plan.frame_step
+        assert node is not None, self._topic
+        step = pipeline.stage_of(node).operator
+        assert isinstance(step, FrameStep), node.name
         try:
-            frame, latest_ms = self._frame_of(messages)
-            results = self._step.call(frame, latest_ms, pipeline.stream_time_ms)
+            frame, latest_ms = self._frame_of(step, messages)
+            results = step.call(frame, latest_ms, pipeline.stream_time_ms)
         except RegistryError:
             raise
         except Exception:  # The usual way finds the records that fail.
@@ -87,31 +97,171 @@ class FrameWay:
         if results is None:
             self._usual(messages)
             return
-        self._counts["records"] += len(messages)
+        self._count(node, len(messages))
         pipeline.stream_time_ms = max(pipeline.stream_time_ms, latest_ms)
         if results:
-            self._then(results)
+            pipeline.follow(node, results)
 
-    def _frame_of(self, messages: Sequence[Any]) -> tuple[Any, int]:
-        """Also its latest time. It loops only in `map`, and raises if any record is unusual."""
+    def _frame_of(self, step: FrameStep, messages: Sequence[Any]) -> tuple[Any, int]:
+        """Also its latest time. It raises if any record is unusual."""
         from flowlog.streams.frames.columns import bounds_of
 
-        inputs, kind = self._step.inputs, type(messages[0])
-        if not all(encoded := list(map(kind.value, messages))):
+        if not all(encoded := [message.value() for message in messages]):
             raise ValueError("a value is missing or empty")
-        values = list(map(self._decode, encoded))
-        arrays = inputs.values.arrays(values)
-        if self._time_field in arrays:
-            times = arrays[self._time_field]
-        elif self._timestamp_of is not None:
-            times = inputs.times_ms(list(map(self._timestamp_of, values)))
-        else:
-            times = inputs.times_ms(list(map(itemgetter(1), map(kind.timestamp, messages))))
+        arrays, times = self._arrays_of(step, encoded)
+        if times is None:
+            times = step.inputs.times_ms([message.timestamp()[1] for message in messages])
+        if times.null_count:
+            raise ValueError("a time is missing")
         earliest_ms, latest_ms = bounds_of(times)
-        is_usual = (
-            not times.null_count and MODERN_MS <= earliest_ms <= latest_ms <= TIMESTAMP_MAX_MS
-        )
-        if not is_usual or any(is_beyond(latest_ms) for is_beyond in self._aheads):
-            raise ValueError("a time needs a closer look")
-        keys = list(map(kind.key, messages))
-        return inputs.of_arrays(arrays, keys, times, messages, values), latest_ms
+        self._check_times(earliest_ms, latest_ms)
+        keys = [message.key() for message in messages]
+        return step.inputs.of_arrays(arrays, keys, times, messages, encoded), latest_ms
+
+    def _arrays_of(self, step: FrameStep, encoded: list[Any]) -> tuple[dict[str, Any], Any]:
+        """The values' columns, and their times if they have some."""
+        inputs, read = step.inputs, self._topic.timestamp_of
+        field = None if read is None else declared_ts(read)
+        is_column = field in inputs.values.names
+        if (read is None or is_column) and (found := inputs.values.read(encoded)):
+            arrays, built = found
+            if field in built:
+                return arrays, inputs.times_ms(list(map(timestamp_ms_of, built[field])))
+            if field is None or isinstance(read, attrgetter):
+                return arrays, field and arrays[field]
+        values = list(map(strict_form(self._topic.value_serde.decode), encoded))
+        return inputs.values.arrays(values), read and inputs.times_ms(list(map(read, values)))
+
+
+class ColumnWay(BatchWay):
+    """Takes the batch through filters and key functions, to folds and repartition topics.
+
+    It first does all that may fail, which changes nothing, and only then applies the effects.
+    """
+
+    def run(self, messages: Sequence[Any]) -> None:
+        """Process a batch. Deletes and marks go the usual way, and so cut it into pieces."""
+        if len(messages) < COLUMN_ROWS_MIN:
+            self._usual(messages)
+            return
+        keys, values = [one.key() for one in messages], [one.value() for one in messages]
+        done = 0
+        for piece in self._pieces(keys, values):
+            if piece.start:
+                self._usual(messages[done : piece.start])
+                self._pipeline.process_stages()
+            is_taken = self._take(messages[piece], keys[piece], values[piece])
+            done = piece.stop if is_taken else piece.start
+        self._usual(messages[done:])
+
+    def _pieces(self, keys: list[Any], values: list[Any]) -> Iterator[slice]:
+        """The runs without a mark or a delete that are long enough."""
+        cuts = [] if all(values) else [at for at, value in enumerate(values) if not value]
+        if self._plan.source.is_repartition and not all(keys):
+            cuts += [at for at, key in enumerate(keys) if key is None]
+        start = 0
+        for end in (*sorted(cuts), len(values)):
+            if end - start >= COLUMN_ROWS_MIN:
+                yield slice(start, end)
+            start = end + 1
+
+    def _take(self, messages: Sequence[Any], keys: list[Any], values: list[Any]) -> bool:
+        """False if it has left the messages to the usual way."""
+        try:
+            batch = self._batch_of(messages, keys, values)
+            effects = list(self._effects(self._plan.steps, batch))
+        except Exception:
+            return False
+        if self._moves_time:
+            self._pipeline.stream_time_ms = batch.clocks[-1]
+        for effect in effects:
+            effect()
+        return True
+
+    def _batch_of(self, messages: Sequence[Any], keys: list[Any], values: list[Any]) -> ColumnBatch:
+        plan, now_ms = self._plan, self._pipeline.stream_time_ms
+        fields = {} if plan.read is None else plan.read(values)
+        if plan.time is None:
+            times = [message.timestamp()[1] for message in messages]
+        elif type((times := plan.time.call(fields, len(values)))[0]) is not int:
+            times = list(map(timestamp_ms_of, times))
+        if self._moves_time:
+            clocks, earliest_ms = codec.running_max(times, now_ms)
+            self._check_times(earliest_ms, clocks[-1])
+        else:
+            clocks = [
+                time_in(headers, now_ms)[0] if (headers := message.headers()) else now_ms
+                for message in messages
+            ]
+        decode = self._topic.value_serde.decode
+        return ColumnBatch(messages, keys, values, times, clocks, fields, decode)
+
+    def _effects(self, steps: Sequence[BatchStep], batch: ColumnBatch) -> Iterator[Effect]:
+        for step in steps:
+            node = step.node
+            if isinstance(node, OperatorNode) and (fold := node.group_fold):
+                yield self._pipeline.stage_of(node).prepare_groups(batch, fold)
+                continue
+            assert step.selector is not None, node.name
+            if not node.is_by:
+                yield partial(self._count, node, len(batch))
+            selected = batch.column(step.selector)
+            if node.changes_key:
+                is_constant = not step.selector.fields
+                keys = (
+                    _encoded(node, selected[:1]) * len(batch)
+                    if is_constant
+                    else _encoded(node, selected)
+                )
+                yield self._prepare_send(step, replace(batch, keys=keys))
+            elif kept := list(compress(count(), selected)):
+                yield from self._effects(step.children, batch.only(kept))
+
+    def _prepare_send(self, step: BatchStep, batch: ColumnBatch) -> Effect:
+        """The function that writes records with their new keys to a repartition topic."""
+        assert step.written is not None, step.node.name
+        topic, table = step.written.topic.name, step.sole_reader
+        sent = self._sent[topic]
+        clocks, earliest_ms = codec.running_max(batch.times, sent.time_ms)
+        self._check_times(earliest_ms, clocks[-1], topic)
+        batch = replace(batch, clocks=clocks)
+        if table is not None:
+            batch = self._decisive(table, batch, is_sole_writer=sent.grace_ms == EVERYTHING)
+        headers = [message.headers() for message in batch.messages]
+        if step.written.delay_ms is None and clocks[-1] - earliest_ms > sent.grace_ms:
+            for at, lag_ms in enumerate(map(sub, batch.clocks, batch.times)):
+                if lag_ms > sent.grace_ms:
+                    headers[at] = with_time(headers[at], batch.clocks[at])
+
+        def send() -> None:
+            sent.time_ms = clocks[-1]
+            rows = zip(batch.keys, batch.values, batch.times, headers, batch.messages, strict=True)
+            self._pipeline.outputs.extend_to(topic)(list(rows))
+            if table is not None and len(batch) < len(clocks):
+                self._count(table, len(clocks) - len(batch))
+
+        return send
+
+    def _decisive(self, table: Node, batch: ColumnBatch, *, is_sole_writer: bool) -> ColumnBatch:
+        """Leave out the records that cannot change a table of minimums and maximums.
+
+        Late records and those of erased keys all stay, because the table drops some of them.
+        """
+        fold = table.group_fold
+        assert fold is not None, table.name
+        seen = batch.without_keys(self._pipeline.old_records.erased_keys(table))
+        columns = range(len(batch)), batch.times, *fold.columns(batch)
+        groups, rest = seen.groups(table.window, *columns)
+        # With one writer, the records before a late one are what makes it late.
+        if (rest and is_sole_writer) or len(groups) > len(batch) // 4:
+            return batch
+        kept = batch.only(sorted({*rest, *(at for one in groups for at in fold.decisive(one))}))
+        return kept if max(map(len, kept.values)) <= SAFE_BYTES else batch
+
+
+def _encoded(node: Node, keys: list[Any]) -> list[bytes]:
+    """Raises whatever the serde raises, and ValueError for None, which the usual way reports."""
+    assert node.key_serde is not None, node.name
+    if not all(keys) and None in keys:
+        raise ValueError("a key is missing")
+    return list(map(node.key_serde.encode, keys))

@@ -20,14 +20,14 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
-from flowlog.streams.topology.nodes import FrameNode, GlobalTableNode, MapNode, Node, OperatorNode
+from flowlog.streams.topology.batch_plan import plan_batches
+from flowlog.streams.topology.nodes import GlobalTableNode, MapNode, Node, OperatorNode
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .async_stage import AsyncStage
-from .building import OperatorStages
 from .batch_ways import ColumnWay, FrameWay, writers_of
-from flowlog.streams.topology.batch_plan import plan_batches
+from .building import OperatorStages
 from .old_records import OldRecords
 from .stages import OperatorStage, TaskStage
 from .step_writer import StepWriter

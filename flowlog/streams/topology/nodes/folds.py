@@ -30,7 +30,14 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
-from flowlog.streams.windows.kinds import HoppingWindow, TumblingWindow, SessionWindow, SlidingWindow, WindowKind, window_text
+from flowlog.streams.windows.kinds import (
+    HoppingWindow,
+    SessionWindow,
+    SlidingWindow,
+    TumblingWindow,
+    WindowKind,
+    window_text,
+)
 
 from .base import Node, StoreNode, UserStateNode
 from .sources import key_origins
