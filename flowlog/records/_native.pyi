@@ -4,7 +4,7 @@
 the checksum. Malformed records raise `ValueError`, and leave no partial result.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypedDict, final
 
 from typing_extensions import Buffer
@@ -38,14 +38,29 @@ def read_messages(
 ) -> None:
     """Append the records at or after `first_offset` to `out`."""
 
-def take_suffixed(
-    messages: list[Any], start: int, suffix: bytes, time_ms: int, tag: Any, out: list[Any], /
-) -> int:
-    """Strip `suffix` from the values of `messages[start:]`; return the first index that it leaves.
+@final
+class SortedRows:
+    """See `flowlog.streams.progress.sorted_rows`."""
 
-    It stops at a message without key or suffix, or of another class. For each one before, it appends
-    to `out` the highest timestamp so far, at least `time_ms`; the offset; `tag`; and the message.
-    """
+    def __len__(self) -> int: ...
+    def __getitem__(self, at: int, /) -> tuple[int, int, int, Any]: ...
+    def add(self, time_ms: int, offset: int, writer: int, message: Any, /) -> None: ...
+    def add_run(self, messages: Sequence[Any], at: int, signature: bytes, /) -> int: ...
+    def merge(self) -> None: ...
+    def count_before(self, time_ms: int, offset: int = -1, /) -> int: ...
+    def take(self, count: int, /) -> tuple[list[Any], dict[int, int]]: ...
+    def lowest_offset(self) -> int: ...
+
+@final
+class DataclassJson:
+    """See `flowlog.streams.serdes.dataclass_json`. An object serves one of the two directions."""
+
+    def __init__(self, whole: tuple[Any, ...], fallback: Callable[[Any], Any], /) -> None: ...
+    def decode(self, data: bytes, /) -> Any: ...
+    def encode(self, value: Any, /) -> bytes: ...
+
+def weigh_messages(messages: Sequence[Any], /) -> int | None:
+    """The bytes of their keys, values and headers; None unless it is a list of `Message`s."""
 
 def murmur2(key: bytes, /) -> int:
     """The unsigned hash of Kafka's default partitioner."""
@@ -87,12 +102,18 @@ class Batcher:
     def size_bytes(self) -> int:
         """Of the bodies that are not taken yet."""
     def add(
-        self, rows: Iterable[tuple[Any, ...]], partition: int, keyless_partition: int, /
+        self,
+        rows: Iterable[tuple[Any, ...]],
+        partition: int,
+        keyless_partition: int,
+        suffix: bytes = b"",
+        /,
     ) -> list[tuple[Exception, Any]]:
         """Add rows of key, value, timestamp in ms and, optionally, headers. More is ignored.
 
         With `partition` -1, murmur2 of the key decides. Keys and values are bytes, str or None;
         headers are pairs or a dict. Returns the rows that are not, each with its error.
+        A `suffix` is written after each value, and in place of None.
         """
     def take(self, everything: bool, /) -> list[tuple[int, int, int, int, bytes]]:
         """The full batches, or all: partition, count, first and highest timestamp, body.

@@ -36,6 +36,7 @@ _HARMLESS: Final = (
     *("RETURN_VALUE", "STORE_FAST", "SWAP", "TO_BOOL", "UNARY_"),
 )
 """How the names of the allowed instructions begin. Those of a newer Python only cost speed."""
+_FIND_LOCALS: Final = {"breakpoint", "eval", "exec", "f_locals", "locals", "super", "vars"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +56,9 @@ def column_function(function: Any, value_type: Any) -> ColumnFunction | None:
     is_pure = _is_pure(function)
     if value_type in SCALARS and (is_pure or function in _PURE):
         return ColumnFunction((WHOLE,), lambda columns, _: list(map(function, columns[WHOLE])))
-    if not is_pure or (fields := _fields_read(function)) is None:
+    if not is_pure or (read := fields_read(function)) is None:
         return None
+    fields = tuple(sorted(read))
     if not fields:
         return ColumnFunction((), lambda _, count: [function(None)] * count)
     stand_in = msgspec.defstruct("Fields", fields, gc=False)
@@ -88,9 +90,14 @@ def _is_constant(value: Any) -> bool:
     return type(value) in _CONSTANTS or isinstance(value, Enum) or any(value is f for f in _PURE)
 
 
-def _fields_read(function: FunctionType) -> tuple[str, ...] | None:
-    """None if it does anything else with its argument."""
-    argument, fields = function.__code__.co_varnames[0], set[str]()
+def fields_read(function: Any, position: int = 0) -> set[str] | None:
+    """The attributes that any function reads of one argument; None if it may do more with it."""
+    if not isinstance(function, FunctionType) or position >= function.__code__.co_argcount:
+        return None
+    code = function.__code__
+    argument, fields = code.co_varnames[position], set[str]()
+    if argument in code.co_cellvars or not _FIND_LOCALS.isdisjoint(code.co_names):
+        return None
     for step, following in pairwise(dis.get_instructions(function)):
         # From Python 3.13, one instruction may have two variables.
         names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
@@ -99,4 +106,4 @@ def _fields_read(function: FunctionType) -> tuple[str, ...] | None:
             if not is_read or argument in names[:-1] or following.argval.startswith("_"):
                 return None
             fields.add(following.argval)
-    return tuple(sorted(fields))
+    return fields

@@ -211,6 +211,23 @@ class GroupInput(Protocol):
         """Leave the group. Safe to call twice."""
 
 
+class SignedRows(Sequence[OutRow]):
+    """Rows with a signature after each value. A sender that knows this class need not copy them."""
+
+    def __init__(self, unsigned: Sequence[OutRow], signature: bytes) -> None:
+        self.unsigned, self.signature = unsigned, signature
+
+    def __len__(self) -> int:
+        return len(self.unsigned)
+
+    def __getitem__(self, at: Any) -> Any:
+        return list(self)[at]
+
+    def __iter__(self) -> Iterator[OutRow]:
+        for key, value, time_ms, headers, message in self.unsigned:
+            yield key, (value or b"") + self.signature, time_ms, headers, message
+
+
 class Sender(Protocol):
     """Where rows go."""
 

@@ -28,6 +28,8 @@ from flowlog.records.batch import (
 )
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
+from tests.records.fuzz_dataclasses import fuzz_dataclasses
+from tests.records.fuzz_sorted_rows import fuzz_sorted_rows
 from tests.records.fuzz_values import fuzz_values
 
 codec = native.codec
@@ -92,12 +94,19 @@ def check_batch(batch: bytes) -> bool:
 
 
 def check_suffix(batch: bytes, records: list[Record]) -> None:
-    messages, rows, suffix = [], [], (records[-1].value or b"")[-2:]
+    messages, rows, suffix = [], codec.SortedRows(), (records[-1].value or b"")[-2:]
     codec.read_messages(batch, batch[HEADER_BYTES:], "t", 0, 0, messages)
     fits = (r.key is not None and r.value is not None and r.value.endswith(suffix) for r in records)
     count = [*fits, False].index(False)
-    assert codec.take_suffixed(messages, 0, suffix, 7, "tag", rows) == len(rows) == count
-    assert [row[3].value() + suffix for row in rows] == [one.value for one in records[:count]]
+    size_bytes = sum(len(one.key or b"") + len(one.value or b"") for one in records)
+    assert size_bytes <= codec.weigh_messages(messages) < len(batch)
+    rows.add(7, 0, 0, None)
+    assert rows.add_run(messages, 0, suffix) == len(rows) - 1 == count
+    assert [row[3].value() + suffix for row in list(rows)[1:]] == [r.value for r in records[:count]]
+    plain, signed = codec.Batcher(1, 300), codec.Batcher(1, 300)
+    plain.add([(one.key, (one.value or b"") + b"end", 0, one.headers) for one in records], 0, 0)
+    signed.add([(one.key, one.value, 0, one.headers) for one in records], 0, 0, b"end")
+    assert plain.take(True) == signed.take(True)
 
 
 def some_batch(random: Random) -> bytes:
@@ -168,6 +177,9 @@ def main() -> None:
         sys.exit(run_sanitized(sys.argv[1:]).returncode)
     spec = importlib.util.spec_from_file_location("_native", options.built)
     codec = importlib.util.module_from_spec(spec)
+    fuzz_sorted_rows(codec, seed=options.seed, rounds=options.rounds // 10)
+    accepted = fuzz_dataclasses(codec, seed=options.seed, rounds=options.rounds // 100)
+    print(f"{accepted} dataclasses were read natively")
     accepted, refused = fuzz(seed=options.seed, rounds=options.rounds)
     print(f"both codecs accepted {accepted} batches, and refused {refused}")
     accepted = fuzz_values(codec, seed=options.seed, rounds=options.rounds // 4)

@@ -20,6 +20,7 @@ typedef struct {
 /* A row's fields, borrowed from its tuple. */
 typedef struct {
     Field key, value;
+    Field suffix; /* of the value; the same for all rows */
     int64_t timestamp_ms, header_count;
     Bytes headers; /* encoded */
 } Row;
@@ -68,11 +69,14 @@ static inline uint8_t *put_varint(uint8_t *at, int64_t number) {
     return at;
 }
 
-static inline uint8_t *put_field(uint8_t *at, Field field) {
-    at = put_varint(at, field.size);
+static inline uint8_t *put_data(uint8_t *at, Field field) {
     if (field.size <= 0) return at;
     memcpy(at, field.data, (size_t)field.size);
     return at + field.size;
+}
+
+static inline uint8_t *put_field(uint8_t *at, Field field) {
+    return put_data(put_varint(at, field.size), field);
 }
 
 /* Only immutable objects are taken, so the field stays valid as long as its object. */
@@ -132,7 +136,7 @@ static inline bool to_row(PyObject *tuple, Row *row) {
     row->header_count = row->headers.size = 0;
     PyObject *headers = size > 3 ? PyTuple_GetItem(tuple, 3) : Py_None;
     if (headers != Py_None && !add_headers(row, headers)) return false;
-    if (row->key.size + row->value.size + (int64_t)row->headers.size > ROW_BYTES_MAX) {
+    if (row->key.size + row->value.size + row->suffix.size + (int64_t)row->headers.size > ROW_BYTES_MAX) {
         PyErr_SetString(PyExc_ValueError, "a record of more than 1 GiB");
         return false;
     }
@@ -154,7 +158,9 @@ static bool seal(Batcher *self, int partition) {
 
 static inline bool append_row(Batcher *self, int partition, const Row *row) {
     Draft *draft = &self->drafts[partition];
-    size_t rest_size = field_size(row->key) + field_size(row->value) +
+    Field value = row->value, suffix = row->suffix;
+    int64_t value_size = value.size < 0 && suffix.size ? suffix.size : value.size + suffix.size;
+    size_t rest_size = field_size(row->key) + field_size((Field){NULL, value_size}) +
                        varint_size(row->header_count) + row->headers.size;
     int64_t time_delta;
     size_t size, whole_size;
@@ -171,7 +177,8 @@ static inline bool append_row(Batcher *self, int partition, const Row *row) {
     uint8_t *at = put_varint(draft->body.data + draft->body.size, (int64_t)size);
     *at++ = 0; /* the attributes */
     at = put_varint(put_varint(at, time_delta), draft->count++);
-    at = put_varint(put_field(put_field(at, row->key), row->value), row->header_count);
+    at = put_varint(put_field(at, row->key), value_size);
+    at = put_varint(put_data(put_data(at, value), suffix), row->header_count);
     if (row->headers.size) memcpy(at, row->headers.data, row->headers.size);
     draft->body.size += whole_size;
     self->size_bytes += (Py_ssize_t)whole_size;
@@ -197,14 +204,15 @@ static bool refuse(PyObject *refused, PyObject *tuple) {
 
 static PyObject *batcher_add(PyObject *object, PyObject *args) {
     Batcher *self = (Batcher *)object;
-    PyObject *rows, *tuple;
+    PyObject *rows, *tuple, *suffix = NULL;
     int partition, keyless_partition;
-    if (!PyArg_ParseTuple(args, "Oii", &rows, &partition, &keyless_partition)) return NULL;
+    if (!PyArg_ParseTuple(args, "Oii|S", &rows, &partition, &keyless_partition, &suffix)) return NULL;
     int fixed = partition == BY_KEY ? keyless_partition : partition;
     if (fixed < 0 || fixed >= self->partition_count)
         return PyErr_Format(PyExc_IndexError, "no partition %d among %d", fixed, self->partition_count);
     PyObject *iterator = PyObject_GetIter(rows), *refused = iterator ? PyList_New(0) : NULL;
     Row row = {0};
+    if (suffix) to_field(suffix, &row.suffix);
     bool is_fine = refused != NULL;
     while (is_fine && (tuple = PyIter_Next(iterator))) {
         if (!to_row(tuple, &row)) {

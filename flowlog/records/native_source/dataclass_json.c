@@ -32,8 +32,12 @@ static bool parse_part(PyObject *tuple, Part *part, int depth) {
     if (!(part->fields = PyMem_Calloc((size_t)count, sizeof(Part)))) return PyErr_NoMemory();
     part->type = (PyTypeObject *)type;
     part->field_count = (int)count;
-    for (int at = 0; at < count; at++)
-        if (!parse_part(PyTuple_GetItem(fields, at), &part->fields[at], depth + 1)) return false;
+    for (int at = 0; at < count; at++) {
+        Part *field = &part->fields[at];
+        if (!parse_part(PyTuple_GetItem(fields, at), field, depth + 1)) return false;
+        if (depth == 0 && part->traits & IS_STAND_IN && !(field->traits & IS_UNUSED))
+            field->position = ++part->used_count;
+    }
     return true;
 }
 
@@ -53,8 +57,7 @@ static PyObject *fall_back(DataclassJson *self, PyObject *argument) {
 static PyObject *json_decode(PyObject *object, PyObject *data) {
     DataclassJson *self = (DataclassJson *)object;
     if (!PyBytes_CheckExact(data)) return fall_back(self, data);
-    const uint8_t *begin = (const uint8_t *)PyBytes_AsString(data);
-    PyObject *value = read_dataclass(&self->whole, (Cursor){begin, begin + Py_SIZE(data)});
+    PyObject *value = read_dataclass(&self->whole, data);
     return value ? value : fall_back(self, data);
 }
 

@@ -19,6 +19,7 @@ enum {
     TAKES_STR = 16,
     IS_UNUSED = 32,
     HAS_ONLY_FIELDS = 64,
+    IS_STAND_IN = 128,
 };
 enum { CLASS_FIELDS_MAX = 64 };
 
@@ -29,12 +30,13 @@ typedef struct Part {
     PyObject *make_default;
     uint8_t *label; /* "name": */
     Py_ssize_t label_size;
-    int traits, field_count;
+    int traits, field_count, used_count;
+    int position; /* among a stand-in's arguments; else 0 */
     struct Part *fields;
 } Part;
 
 /* `whole->convert` checks the values of unknown fields. */
-PyObject *read_dataclass(const Part *whole, Cursor text);
+PyObject *read_dataclass(const Part *whole, PyObject *data);
 bool write_part(const Part *part, PyObject *value, Bytes *out);
 
 /* The first quote, backslash or control character, else `end`. With `ascii_only`, also the first

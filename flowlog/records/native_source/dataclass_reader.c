@@ -107,8 +107,9 @@ ALWAYS_INLINE int take_known_label(Cursor *text, const Part *part, int at) {
     return -1;
 }
 
-/* Takes the reference to `value`, which may be NULL. */
+/* Takes the reference to `value`, which may be NULL. For a stand-in, `object` is its arguments. */
 ALWAYS_INLINE bool set_field(PyObject *object, const Part *field, PyObject *value) {
+    if (value && field->position) return PyTuple_SetItem(object, field->position, value) == 0;
     bool is_set = value && (field->traits & IS_UNUSED ||
                             PyObject_GenericSetAttr(object, field->name, value) == 0);
     Py_XDECREF(value);
@@ -127,13 +128,13 @@ ALWAYS_INLINE bool read_fields(const Part *whole, const Part *part, Cursor *text
         const Part *field = at < 0 ? &unknown : &part->fields[at];
         if (!set_field(object, field, read_part(whole, field, text))) return false;
     } while (take(text, ','));
-    for (at = 0; at < part->field_count; at++) {
+    for (at = __builtin_ctzll(~seen | (uint64_t)1 << 63); at < part->field_count; at++) { /* missing ones */
         const Part *field = &part->fields[at];
         if (seen >> at & 1) continue;
         if (field->make_default == Py_None) return false;
-        if (!PyObject_HasAttr(object, field->name) && /* The class may have the default. */
-            !set_field(object, field, PyObject_CallNoArgs(field->make_default)))
-            return false;
+        if (field->traits & IS_UNUSED) continue;
+        if (!field->position && PyObject_HasAttr(object, field->name)) continue; /* The class has it. */
+        if (!set_field(object, field, PyObject_CallNoArgs(field->make_default))) return false;
     }
     return take(text, '}');
 }
@@ -168,10 +169,22 @@ ALWAYS_INLINE PyObject *read_part(const Part *whole, const Part *part, Cursor *t
     return value;
 }
 
-PyObject *read_dataclass(const Part *whole, Cursor text) {
+ALWAYS_INLINE PyObject *read_stand_in(const Part *whole, Cursor *text, PyObject *data) {
+    PyObject *arguments = PyTuple_New(1 + whole->used_count), *object = NULL;
+    if (arguments && PyTuple_SetItem(arguments, 0, Py_NewRef(data)) == 0 && take(text, '{') &&
+        read_fields(whole, whole, text, arguments))
+        object = PyObject_Call((PyObject *)whole->type, arguments, NULL);
+    Py_XDECREF(arguments);
+    return object;
+}
+
+PyObject *read_dataclass(const Part *whole, PyObject *data) {
+    const uint8_t *begin = (const uint8_t *)PyBytes_AsString(data);
+    Cursor text = {begin, begin + Py_SIZE(data)};
     /* What follows the object may be a stored shape, which only the fallback reads. */
     if (whole->type == NULL || text.at == text.end || text.end[-1] != '}') return NULL;
-    PyObject *object = read_object(whole, whole, &text);
+    PyObject *object =
+        whole->traits & IS_STAND_IN ? read_stand_in(whole, &text, data) : read_part(whole, whole, &text);
     if (text.at != text.end) Py_CLEAR(object);
     return object;
 }

@@ -77,6 +77,19 @@ bool strip_suffix(PyObject *object, Field suffix, long long *timestamp_ms, long 
     return true;
 }
 
+PyObject *weigh_messages(PyObject *Py_UNUSED(module), PyObject *messages) {
+    if (!PyList_Check(messages)) return Py_NewRef(Py_None);
+    long long size = 0;
+    for (Py_ssize_t at = 0; at < Py_SIZE(messages); at++) {
+        Message *one = (Message *)PyList_GetItem(messages, at);
+        if (Py_TYPE((PyObject *)one) != message_type) return Py_NewRef(Py_None);
+        if (one->key != Py_None) size += Py_SIZE(one->key);
+        if (one->value != Py_None) size += Py_SIZE(one->value);
+        if (one->headers) size += Py_SIZE(one->headers);
+    }
+    return PyLong_FromLongLong(size);
+}
+
 static void message_free(PyObject *object) {
     Message *self = (Message *)object;
     Py_XDECREF(self->key);

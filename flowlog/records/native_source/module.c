@@ -63,6 +63,7 @@ static PyObject *check_records(PyObject *Py_UNUSED(module), PyObject *args) {
 
 static PyMethodDef functions[] = {
     {"read_messages", read_messages, METH_VARARGS, NULL},
+    {"weigh_messages", weigh_messages, METH_O, NULL},
     {"murmur2", hash_key, METH_O, NULL},
     {"running_max", running_max, METH_VARARGS, NULL},
     {"group_rows", group_rows, METH_VARARGS, NULL},

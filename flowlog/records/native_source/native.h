@@ -57,6 +57,7 @@ PyObject *list_cells(PyObject *module, PyObject *args);
 PyObject *read_messages(PyObject *module, PyObject *args);
 PyObject *running_max(PyObject *module, PyObject *args);
 PyObject *group_rows(PyObject *module, PyObject *args);
+PyObject *weigh_messages(PyObject *module, PyObject *messages);
 PyObject *hash_key(PyObject *module, PyObject *key);
 /* If this is a `Message` with a key and the suffix, take that off its value, and give its timestamp
  * and offset. False may come with an error. */

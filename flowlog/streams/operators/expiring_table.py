@@ -119,6 +119,7 @@ class ExpiringTable(ExpiringStates, KeyedTable):
     """One partition of a table with a `ttl`."""
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
+        self._read_ahead(rows)
         for row in rows:
             if row[0] is None:
                 self.dropped_count += 1

@@ -7,11 +7,18 @@ commit. After a commit everything is clean, and only then are the least recently
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import Any
+from operator import itemgetter
+from typing import Any, Final
 
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Entry,
+    Flushed,
+    pack_timestamp,
+    unpack_value,
+)
 from flowlog.streams.state.store import Store
 
 from .column_batch import Group
@@ -19,6 +26,9 @@ from .fold import Fold, inlined
 from .group_fold import GroupUpdate, fold_groups
 from .operator import Table
 from .rows import LEFT, OnFailure, Row
+
+READ_AHEAD_MIN: Final = 16
+"""For so many rows, one read of the store is faster than one for each key."""
 
 
 class KeyedStates(Table):
@@ -44,6 +54,8 @@ class KeyedStates(Table):
         self._young: dict[bytes, Entry] = {}
         self._old: dict[bytes, Entry] = {}
         self._dirty: list[Entry] = []
+        self._ahead: dict[bytes, bytes | None] = {}
+        """What the store has for keys that the current batch will load."""
         # If true, the cache holds every key, so a miss needs no store lookup.
         self._is_complete = next(iter(store.scan(b"", None)), None) is None
 
@@ -63,6 +75,7 @@ class KeyedStates(Table):
         return value, entry.timestamp_ms
 
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
+        self._read_ahead(groups)
         cached, load = self._young.get, self._load
         entries = [cached(group[0]) or load(group[0]) for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
@@ -92,7 +105,7 @@ class KeyedStates(Table):
                 entry.last_sent = None
                 continue
             encoded = encode(value)
-            changes.append((key, pack_value(timestamp_ms, encoded)))
+            changes.append((key, pack_timestamp(timestamp_ms) + encoded))
             changelog.append((key, encoded, timestamp_ms))
             if result is not None:
                 value = result.of(value)
@@ -109,10 +122,21 @@ class KeyedStates(Table):
             self._is_complete = self._is_complete and not self._old
             self._old, self._young = self._young, {}
 
+    def _read_ahead(self, rows: Iterable[Any]) -> None:
+        """Read the keys of these rows from the store at once, unless they are cached."""
+        if not self._is_complete and isinstance(rows, list) and len(rows) >= READ_AHEAD_MIN:
+            keys = list(
+                set(map(itemgetter(0), rows)).difference(self._young).difference(self._old) - {None}
+            )
+            self._ahead = dict(zip(keys, self._store.get_many(keys), strict=True))
+
     def _load(self, key: bytes) -> Entry:
         entry = self._old.pop(key, None)
         if entry is None:
-            stored = None if self._is_complete else self._store.get(key)
+            if key in self._ahead:
+                stored = self._ahead.pop(key)
+            else:
+                stored = None if self._is_complete else self._store.get(key)
             entry = Entry(key)
             if stored is not None:
                 entry.timestamp_ms, encoded = unpack_value(stored)
@@ -129,6 +153,7 @@ class KeyedTable(KeyedStates):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
+        self._read_ahead(rows)
         entries, dirty, init = self._young, self._dirty, self._fold.init
         fold, pulse = inlined(self._fold.function)
         guard, bind = self._fold.needs_guard, self._fold.bind
@@ -167,6 +192,7 @@ class CountTable(KeyedStates):
     """A `KeyedTable` specialized for counting, without a function call per record."""
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
+        self._read_ahead(rows)
         entries, dirty = self._young, self._dirty
         for key, _, timestamp_ms, _, _ in rows:
             if key is None:

@@ -76,6 +76,10 @@ class Operator:
         """
         return False
 
+    def expired_count(self) -> int:
+        """The part of `dirty_count` that is rows to delete, which take no new memory."""
+        return 0
+
     def dirty_count(self) -> int:
         """How many rows the next commit writes, at most."""
         return 0

@@ -17,7 +17,7 @@ from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.keys import pack_span
 from flowlog.streams.windows.kinds import SessionWindow
 
-from .fold import Fold
+from .fold import Fold, inlined
 from .rows import LEFT, Row
 from .span_table import IN_STORE, Span, SpanTable
 
@@ -45,57 +45,62 @@ class SessionTable(SpanTable):
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         gap_ms, wait_ms = self._gap_ms, self._wait_ms
         is_plain = not (self._fold.needs_guard or self._fold.bind or self._notes_changes)
+        spans_of = (self._spans if is_plain else {}).get
+        fold, pulse = inlined(self._fold.function)
+        clock_ms, open_from_ms = 0, -wait_ms
         for row in rows:
-            key, _, timestamp_ms, _, stream_time_ms = row
+            key, value, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 self.dropped_count += 1
                 continue
-            open_from_ms = stream_time_ms - wait_ms
-            spans = self._spans.get(key)
-            if is_plain and spans:
-                # Most records continue the last session. None before it is near: it would have
-                # been merged with it.
-                last = spans[-1]
-                if (
-                    last.start_ms <= timestamp_ms <= last.end_ms + gap_ms
-                    and last.end_ms >= open_from_ms
-                    and last.value is not IN_STORE
-                ):
-                    self._continue(last, row)
-                    continue
-            near = [
-                span
-                for span in self._spans.get(key, ())
-                if span.start_ms - gap_ms <= timestamp_ms <= span.end_ms + gap_ms
-                and span.end_ms >= open_from_ms - self._needed_ms
-            ]
-            end_ms = max([timestamp_ms, *(span.end_ms for span in near)])
-            if timestamp_ms < 0 or end_ms < open_from_ms:
-                self.late.append(row)
+            if stream_time_ms is not clock_ms:
+                clock_ms, open_from_ms = stream_time_ms, stream_time_ms - wait_ms
+            # Most records continue the last session. None before it is near: it would have been
+            # merged with it.
+            if not (spans := spans_of(key)):
+                self._place(key, row, open_from_ms)
+                continue
+            last = spans[-1]
+            if is_later := timestamp_ms > last.end_ms:
+                is_near = timestamp_ms <= last.end_ms + gap_ms
             else:
-                self._add(key, row, near)
+                is_near = timestamp_ms >= last.start_ms
+            if not is_near or last.end_ms < open_from_ms or last.value is IN_STORE:
+                self._place(key, row, open_from_ms)
+                continue
+            try:
+                if pulse.is_due:
+                    pulse.beat()
+                if (state := fold(last.value, value)) is None:
+                    self._fold.refuse_none()
+            except Exception as error:
+                self._on_failure(error, row)
+                continue
+            if is_later:
+                last.end_ms = timestamp_ms
+            if timestamp_ms > last.timestamp_ms:
+                last.timestamp_ms = timestamp_ms
+            if not last.is_dirty:
+                last.is_dirty = True
+                self._dirty.append(last)
+            if state is Tombstone:
+                self._end(last)
+            else:
+                last.value = state
 
-    def _continue(self, session: Span, row: Row) -> None:
-        """Fold a row into the only session near it: the fast path of `_add`."""
-        _, value, timestamp_ms, _, _ = row
-        try:
-            state = self._fold.function(session.value, value)
-            if state is None:
-                self._fold.refuse_none()
-        except Exception as error:
-            self._on_failure(error, row)
-            return
-        if timestamp_ms > session.end_ms:
-            session.end_ms = timestamp_ms
-        if timestamp_ms > session.timestamp_ms:
-            session.timestamp_ms = timestamp_ms
-        if not session.is_dirty:
-            session.is_dirty = True
-            self._dirty.append(session)
-        if state is Tombstone:
-            self._end(session)
+    def _place(self, key: bytes, row: Row, open_from_ms: int) -> None:
+        """Add a row to whichever sessions are near it, unless it is late."""
+        timestamp_ms = end_ms = row[2]
+        near = []
+        for span in self._spans.get(key, ()):
+            is_near = span.start_ms - self._gap_ms <= timestamp_ms <= span.end_ms + self._gap_ms
+            if is_near and span.end_ms >= open_from_ms - self._needed_ms:
+                near.append(span)
+                end_ms = max(end_ms, span.end_ms)
+        if timestamp_ms < 0 or end_ms < open_from_ms:
+            self.late.append(row)
         else:
-            session.value = state
+            self._add(key, row, near)
 
     def _end(self, session: Span) -> None:
         """Remove a session that its fold deleted."""

@@ -19,17 +19,24 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Flushed,
+    pack_timestamp,
+    unpack_value,
+)
 from flowlog.streams.state.store import Store, prefix_end
 from flowlog.streams.windows.open_windows import OpenWindows
 
+from .fold import inlined
 from .operator import Operator
 from .rows import LEFT, RIGHT, How, Joined, OnFailure, Row
 
@@ -38,6 +45,7 @@ _SLICES: Final = 16
 
 _LENGTH: Final = struct.Struct(">I")
 _PLACE: Final = struct.Struct(">BqQ")
+_KEY: Final = itemgetter(2)
 
 Buffered = tuple[int, int, bytes, bytes]
 """Timestamp in ms, sequence, key, encoded value. Sorts by time; no two have the same sequence."""
@@ -61,6 +69,7 @@ class StreamJoin(Operator):
         join: Callable[[Any, Any], Any],
         *,
         how: How = "inner",
+        readers: Sequence[Callable[[bytes], Any]] = (),
         before_ms: int,
         after_ms: int,
         grace_ms: int = 0,
@@ -68,11 +77,15 @@ class StreamJoin(Operator):
         on_failure: OnFailure,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
-        """`stream_time_ms` is the task's, as of the last commit; -1 before any record."""
+        """`stream_time_ms` is the task's, as of the last commit; -1 before any record.
+
+        `readers`: for each side, a faster way to decode a value that only `join` gets.
+        """
         assert before_ms + after_ms >= 0, f"nothing lies in [t - {before_ms}, t + {after_ms}]"
         super().__init__(cache_entries)
         self._store = store
         self._serdes = left, right
+        self._readers = readers or (left.decode, right.decode)
         self._join = join
         self._on_failure = on_failure
         # By side: the join range before and after a row; whether an unmatched row is emitted, and
@@ -94,8 +107,9 @@ class StreamJoin(Operator):
         self._slices: tuple[dict[int, set[bytes]], dict[int, set[bytes]]] = ({}, {})
         self._open_slices = OpenWindows(), OpenWindows()
         self._expired_before_ms = [0, 0]
-        # Since the last flush: new rows; new rows already removed; stored rows to delete.
-        self._new: tuple[list[Buffered], list[Buffered]] = ([], [])
+        # Since the last flush: new rows by slice, whose keys are not in `_slices` yet; new rows
+        # already removed; stored rows to delete.
+        self._new: tuple[dict[int, list[Buffered]], dict[int, list[Buffered]]] = ({}, {})
         self._gone: set[int] = set()
         self._deleted: tuple[list[Buffered], list[Buffered]] = ([], [])
         self._sequence = 0
@@ -111,16 +125,15 @@ class StreamJoin(Operator):
         """
         results: list[Joined] = []
         other = RIGHT if side == LEFT else LEFT
-        join, buffers, is_left = self._join, self._buffers, side == LEFT
-        encode, decode = self._serdes[side].encode, self._serdes[side].decode
-        decode_other = self._serdes[other].decode
+        buffers, is_left = self._buffers, side == LEFT
+        join, pulse = inlined(self._join)
+        encode = self._serdes[side].encode
+        decode, decode_other = self._readers[side], self._readers[other]
         before_ms, after_ms = self._reach[side]
         late_ms, slice_ms, other_wait_ms = self._late_ms, self._slice_ms, self._wait_ms[other]
         may_be_alone, alone, queue = self._may_be_alone[side], self._alone[side], self._queues[side]
-        other_alone, new = self._alone[other], self._new[side]
-        evicted = self._evicted
-        keys: set[bytes] = set()
-        keys_begin_ms = keys_end_ms = 0
+        other_alone = self._alone[other]
+        evicted, new = self._evicted, self._new[side]
         stream_time_ms, sequence = self._seen_ms, self._sequence
         for row in rows:
             key, value, timestamp_ms, message, stream_time_ms = row
@@ -152,6 +165,8 @@ class StreamJoin(Operator):
                         matches.append(partner_sequence)
                     if value is UNSET:
                         value = decode(encoded)
+                    if pulse.is_due:
+                        pulse.beat()
                     if is_left:
                         result = join(value, decode_other(partner))
                     else:
@@ -174,15 +189,15 @@ class StreamJoin(Operator):
                 insort(own, buffered)
             else:
                 own.append(buffered)
-            new.append(buffered)
             if may_be_alone and len(results) == result_count:
                 alone.add(sequence)
                 heappush(queue, (timestamp_ms, sequence, key))
-            if not keys_begin_ms <= timestamp_ms < keys_end_ms:
-                keys_begin_ms = timestamp_ms - timestamp_ms % slice_ms
-                keys_end_ms = keys_begin_ms + slice_ms
-                keys = self._keys_of_slice(side, keys_begin_ms)
-            keys.add(key)
+            begin_ms = timestamp_ms - timestamp_ms % slice_ms
+            if in_slice := new.get(begin_ms):
+                in_slice.append(buffered)
+            else:
+                new[begin_ms] = [buffered]
+                self._keys_of_slice(side, begin_ms)
         self._row_count += sequence - self._sequence
         self._seen_ms, self._sequence = stream_time_ms, sequence
         return results
@@ -210,7 +225,9 @@ class StreamJoin(Operator):
             for begin_ms in self._open_slices[side].close(
                 wait_ms=wait_ms, stream_time_ms=stream_time_ms
             ):
-                self._expire(side, self._slices[side].pop(begin_ms), begin_ms + self._slice_ms)
+                keys = self._slices[side].pop(begin_ms)
+                keys.update(map(_KEY, self._new[side].pop(begin_ms, ())))
+                self._expire(side, keys, begin_ms + self._slice_ms)
         return results
 
     def held_until_ms(self) -> int | None:
@@ -227,27 +244,33 @@ class StreamJoin(Operator):
 
     def dirty_count(self) -> int:
         """How many rows the next commit writes or deletes, at most."""
-        return sum(map(len, self._new)) + sum(map(len, self._deleted))
+        return sum(len(rows) for new in self._new for rows in new.values()) + self.expired_count()
+
+    def expired_count(self) -> int:
+        return sum(map(len, self._deleted))
 
     def flush(self) -> Flushed:
         """What changed in the buffer since the last flush; results were emitted before."""
         assert self._seen_ms <= self._advanced_ms, "flushed without advancing to the last row"
         flushed = Flushed()
         changes, changelog, gone = flushed.changes, flushed.changelog, self._gone
+        length, place = _LENGTH.pack, _PLACE.pack
         for side in (LEFT, RIGHT):
-            new, deleted = self._new[side], self._deleted[side]
-            expired_before_ms = self._expired_before_ms[side]
-            for timestamp_ms, sequence, key, encoded in new:
-                if timestamp_ms >= expired_before_ms and sequence not in gone:
-                    stored_key = row_key(key, side, timestamp_ms, sequence)
-                    changes.append((stored_key, pack_value(timestamp_ms, encoded)))
-                    changelog.append((stored_key, encoded, timestamp_ms))
-            for timestamp_ms, sequence, key, _ in deleted:
-                stored_key = row_key(key, side, timestamp_ms, sequence)
+            for begin_ms, rows in self._new[side].items():
+                keys = self._slices[side][begin_ms]
+                is_kept = begin_ms >= self._expired_before_ms[side]
+                for timestamp_ms, sequence, key, encoded in rows:
+                    keys.add(key)
+                    if is_kept and sequence not in gone:
+                        stored_key = length(len(key)) + key + place(side, timestamp_ms, sequence)
+                        changes.append((stored_key, pack_timestamp(timestamp_ms) + encoded))
+                        changelog.append((stored_key, encoded, timestamp_ms))
+            for timestamp_ms, sequence, key, _ in self._deleted[side]:
+                stored_key = length(len(key)) + key + place(side, timestamp_ms, sequence)
                 changes.append((stored_key, None))
                 changelog.append((stored_key, None, timestamp_ms))
-            new.clear()
-            deleted.clear()
+            self._new[side].clear()
+            self._deleted[side].clear()
         self._gone.clear()
         self._flushed_sequence = self._sequence
         return flushed
@@ -256,7 +279,8 @@ class StreamJoin(Operator):
         """Called once the flushed changes are stored: evict rows if there are too many."""
         if self._row_count <= self.cache_entries:
             return
-        changed = {row[2] for rows in (*self._new, *self._deleted) for row in rows}
+        pending = *self._new[LEFT].values(), *self._new[RIGHT].values(), *self._deleted
+        changed = {row[2] for rows in pending for row in rows}
         for key in [key for key in self._buffers if key not in changed]:
             if self._row_count <= self.cache_entries // 2:
                 return
@@ -372,11 +396,6 @@ class StreamJoin(Operator):
         partners = buffer[RIGHT if side == LEFT else LEFT]
         first = _first(partners, timestamp_ms - before_ms)
         return first < len(partners) and partners[first][0] <= timestamp_ms + after_ms
-
-
-def row_key(key: bytes, side: int, timestamp_ms: int, sequence: int) -> bytes:
-    """The key of a buffered row, in the store and in the changelog."""
-    return _LENGTH.pack(len(key)) + key + _PLACE.pack(side, timestamp_ms, sequence)
 
 
 def _key_of(stored_key: bytes) -> bytes:

@@ -138,6 +138,11 @@ class InputTopic:
         """Messages of another topic have just been taken."""
 
     @property
+    def is_backlog(self) -> bool:
+        """Whether all its writers are behind, so that their marks alone decide the order."""
+        return False
+
+    @property
     def undelayed_count(self) -> int:
         """How many messages need not wait for earlier ones of this topic."""
         return len(self)
@@ -291,7 +296,7 @@ class Inputs:
         most, limit = limit, limit if allowed is None else allowed(first.name, limit)
         if not limit:
             return None
-        if self.waits_to_settle:
+        if self.waits_to_settle and not (first is only and first.is_backlog):
             limit = min(limit, first.undelayed_count, self._settled_count(first))
             if not limit:
                 self.is_settling = True

@@ -157,6 +157,11 @@ class MarkWriter:
             mark is None or mark[1] in (BEHIND, NEAR_END) for mark in marks
         )
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether its marks would now say `BEHIND`."""
+        return not (self.is_idle or self.is_waking or self._keeps_up or self._is_at_end)
+
     def write(self, stream_time_ms: int, is_holding: Callable[[Any], bool]) -> None:
         """Add the marks that have changed to the outbox.
 

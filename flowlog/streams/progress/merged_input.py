@@ -121,7 +121,7 @@ class MergedInput(InputTopic):
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
         if len(rows) > old_count:
-            self.sizes.add_sorted(rows, old_count)
+            self.sizes.add_sorted(rows, old_count, messages)
             rows.merge()
             last_offset = max((row[1] for row in last.values()), default=-1)
             self.order.note_buffered(last_offset=last_offset, latest_ms=int(self._rows[-1][0]))
@@ -175,6 +175,11 @@ class MergedInput(InputTopic):
     @property
     def ready_count(self) -> int:
         return self._rows.count_before(self.until_ms + 1)
+
+    @property
+    def is_backlog(self) -> bool:
+        received = self.order.received
+        return not received.where(lambda row: row.until_ms == EVERYTHING or row.is_stalled)
 
     @property
     def undelayed_count(self) -> int:

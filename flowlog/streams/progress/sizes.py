@@ -6,12 +6,16 @@ from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from typing import Any, Final
 
+from flowlog.records.native import codec
+
 from .sorted_rows import SortedRows
 
 STRIDE_MAX: Final = 64
 """At least one message in so many is measured."""
 SAMPLE_MIN: Final = 16
 """And at least so many of a batch, or all."""
+LIGHT_BYTES: Final = 1 << 20
+"""A smaller batch of the native codec is measured whole, and counts until half of it is taken."""
 
 
 class Sizes:
@@ -29,11 +33,15 @@ class Sizes:
 
     def add(self, messages: Sequence[Any]) -> None:
         """A batch that will be taken in the order of its offsets."""
+        if self._add_light(messages, (messages[len(messages) // 2].offset(),)):
+            return
         for at, count in _sample(len(messages), messages[0].offset()):
             self._push((messages[at].offset(),), messages[at], count)
 
-    def add_sorted(self, rows: SortedRows, begin: int) -> None:
+    def add_sorted(self, rows: SortedRows, begin: int, messages: Sequence[Any]) -> None:
         """The new rows of a `MergedInput`, which are taken by time and offset."""
+        if self._add_light(messages, rows[(begin + len(rows)) // 2][:2]):
+            return
         for at, count in _sample(len(rows) - begin, rows[begin][1]):
             row = rows[begin + at]
             self._push(row[:2], row[3], count)
@@ -42,6 +50,14 @@ class Sizes:
         """The messages before this place are taken; None: all."""
         while self._measured and (head is None or self._measured[0][0] < head):
             self.total_bytes -= heappop(self._measured)[1]
+
+    def _add_light(self, messages: Sequence[Any], middle: tuple[int, ...]) -> bool:
+        size_bytes = codec and codec.weigh_messages(messages)
+        if size_bytes is None or size_bytes > LIGHT_BYTES:
+            return False
+        heappush(self._measured, (middle, size_bytes))
+        self.total_bytes += size_bytes
+        return True
 
     def _push(self, place: tuple[int, ...], message: Any, count: int) -> None:
         size_bytes = len(message.key() or b"") + len(message.value() or b"")

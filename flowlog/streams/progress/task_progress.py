@@ -23,6 +23,8 @@ from .timing import TIMING
 from .upstream import Upstream
 from .waits import Alert, Reason, Wait
 
+RECORDS_PER_MARK: Final = 1_000
+
 _LONG_TRANSACTION: Final = (
     "results have waited %d s for %s: is a transaction open there? See flowlog txn list"
 )
@@ -102,6 +104,7 @@ class TaskProgress:
         self._next_offsets = next_offsets
         self._recency = Recency()
         self._next_settle_s = self._finished_s = -inf
+        self._next_mark_count = 0
         self._marked_ms = -1
         """The latest time in a mark that `streams_needed_by` has seen."""
         self._expect_next_offsets()
@@ -394,6 +397,17 @@ class TaskProgress:
         """A commit begins: its marks say how old the task's view of its input is."""
         self._note_processed()
         self.marks.since_poll_s = now_s - polls.polled_s(self._plan.task, self.inputs)
+
+    def maybe_mark_early(self, record_count: int) -> None:
+        """Within a transaction, a task that holds nothing back has processed so many records in all.
+
+        Without marks in between, readers would have to hold a backlog's whole transaction.
+        """
+        plan, marks = self._plan, self.marks
+        if record_count >= self._next_mark_count and not plan.reads and marks.has_backlog:
+            readers = sum(plan.partition_counts[written.name] for written in plan.writes)
+            self._next_mark_count = record_count + readers * RECORDS_PER_MARK
+            self.write_marks()
 
     def write_marks(self) -> None:
         """After the task's last results for a commit."""

@@ -144,6 +144,8 @@ class StepRunner:
             and task.outputs.row_count() >= EARLY_ROWS
             and self._clock.monotonic_s() >= self._sends_early_s
         ):
+            if self._output.transactional_id and not task.sub_topology.stages:
+                task.progress.maybe_mark_early(task.record_count)
             self.send(task)
 
     def send(self, task: Task) -> None:

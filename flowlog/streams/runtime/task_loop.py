@@ -27,6 +27,10 @@ from .timekeeper import Timekeeper
 log: Final = logging.getLogger("flowlog.streams.worker")
 
 BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits catch up sooner
+TURNOVER_COMMIT_S: Final = 3.0
+TURNOVER_ROWS: Final = 10_000
+"""A row that expires before its first commit is never written. So on a backlog the commit waits
+for `TURNOVER_COMMIT_S` once so many rows have expired, or for `DIRTY_KEYS_MAX` rows that have not."""
 DIRTY_KEYS_MAX: Final = 100_000
 ERASURE_COMMITS: Final = 3
 IDLE_POLL_S: Final = 0.1
@@ -204,7 +208,11 @@ class TaskLoop:
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
-        interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
+        pipelines = [task.pipeline for task in tasks if not task.calls.is_waiting]
+        expired_count = sum(one.expired_count() for one in pipelines)
+        may_wait = expired_count >= TURNOVER_ROWS and not self._links.output.is_expiring()
+        backlog_s = TURNOVER_COMMIT_S if may_wait else BACKLOG_COMMIT_S
+        interval_s = max(self._commit_interval_s, backlog_s if is_behind else 0.0)
         now_s = self._clock.monotonic_s()
         self._timekeeper.maybe_tick(now_s, interval_s)
         is_due = now_s >= self._committer.last_commit_s + interval_s
@@ -213,9 +221,7 @@ class TaskLoop:
         ):  # Callers wait, so nothing is gained by waiting.
             is_due |= any(task.outputs.has_rows(t) for task in tasks for t in self._answers)
         is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
-        dirty_count = sum(
-            task.pipeline.dirty_count() for task in tasks if not task.calls.is_waiting
-        )
+        dirty_count = sum(one.dirty_count() for one in pipelines) - expired_count
         if is_due or dirty_count >= DIRTY_KEYS_MAX:
             self._commit()
 

@@ -11,7 +11,7 @@ import dataclasses
 import inspect
 import types
 import typing
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from datetime import datetime, time
 from enum import IntFlag
 from typing import Any, Final, NamedTuple
@@ -41,6 +41,8 @@ class Trait(IntFlag):
     """It is checked, but not kept."""
     HAS_ONLY_FIELDS = 64
     """An object with further attributes goes to the fallback."""
+    IS_STAND_IN = 128
+    """The class is called with the JSON, and then the fields that are used."""
 
 
 _TRAITS: Final[dict[Any, Trait]] = {
@@ -71,15 +73,16 @@ def is_native(function: Callable[[Any], Any]) -> bool:
     return bool(codec) and type(getattr(function, "__self__", None)) is codec.DataclassJson
 
 
-def fast_decoder(value_type: Any, fallback: Decode, only: Collection[str] | None = None) -> Decode:
-    """A function like `fallback`. With `only`, it checks all fields, but may leave others unset."""
+def fast_decoder(value_type: Any, fallback: Decode, stand_in: Any = None) -> Decode:
+    """A function like `fallback`. It may give objects of the class `stand_in`; see `StandIn`."""
     if not (codec and _is_plain_class(value_type)):
         return fallback
     whole = _describe(value_type, lambda kind: msgspec.json.Decoder(kind).decode)
-    fields = tuple(
-        one if only is None or one.name in only else _unused(one) for one in whole.fields
-    )
-    whole = whole._replace(convert=msgspec.json.Decoder(msgspec.Raw).decode, fields=fields)
+    whole = whole._replace(convert=msgspec.json.Decoder(msgspec.Raw).decode)
+    if stand_in is not None:
+        used = stand_in.__struct_fields__
+        fields = (one if one.name in used else _unused(one) for one in whole.fields)
+        whole = whole._replace(traits=Trait.IS_STAND_IN, dataclass=stand_in, fields=tuple(fields))
     return typing.cast(Decode, codec.DataclassJson(whole, fallback).decode)
 
 

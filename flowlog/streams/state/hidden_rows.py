@@ -17,6 +17,9 @@ class WithoutRows:
     def get(self, key: bytes) -> bytes | None:
         return None if key in self._hidden else self._store.get(key)
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return list(map(self.get, keys))
+
     def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         return (row for row in self._store.scan(begin, end) if row[0] not in self._hidden)
 

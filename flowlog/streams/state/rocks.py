@@ -50,7 +50,7 @@ LOADING_MEMTABLES: Final = 4
 LOADING_FILES: Final = 16
 ROOM_WAIT_S: Final = 10.0
 MEMTABLE_FILTER_SHARE: Final = 0.02
-"""With indexes, a Bloom filter spares the search of the memtable for most rows and pointers."""
+"""A Bloom filter spares the search of the memtable for most keys that it lacks."""
 DELETED_RUN: Final = 1000
 """RocksDB compacts a new file at once if it has a run of this many keys, nearly all deleted."""
 PURGE_INTERVAL_S: Final = 5.0
@@ -114,6 +114,9 @@ class RocksStore:
             raise self._failure(error, "read") from error
         return value
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return self._read_all(DATA, keys)
+
     def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         last = DATA_END if end is None else DATA + end
         found = None
@@ -131,8 +134,9 @@ class RocksStore:
 
     def write(self, changes: Collection[Change], position: StorePosition) -> None:
         batch = self._write_batch(raw_mode=True)
+        if not self._is_loading:  # RocksDB inserts keys, and reads pointers, faster in order.
+            changes = sorted(changes, key=itemgetter(0))
         if self.indexes:
-            changes = sorted(changes, key=itemgetter(0))  # Their pointers are then read in order.
             _add_changes(batch, INDEX, self.indexes.changes_for(changes, position))
         _add_changes(batch, DATA, changes)
         batch[POSITION_KEY] = msgspec.msgpack.encode(position)
@@ -140,7 +144,9 @@ class RocksStore:
         self._position = position
 
     def read_index(self, keys: list[bytes], prefix: bytes = b"") -> list[bytes | None]:
-        head = INDEX + prefix
+        return self._read_all(INDEX + prefix, keys)
+
+    def _read_all(self, head: bytes, keys: list[bytes]) -> list[bytes | None]:
         try:
             values: list[bytes | None] = self._db.get([head + key for key in keys])
         except Exception as error:
@@ -255,8 +261,6 @@ class RocksStore:
         self._close_database()
         options = _loading_options(self._memory) if is_loading else _options(self._memory)
         if self.indexes:
-            options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE)
-            options.set_memtable_whole_key_filtering(True)
             options.add_compact_on_deletion_collector_factory(DELETED_RUN, DELETED_RUN * 9 // 10, 0)
         self._db = _open(self.path / "db", options, self._lock_wait_s)
         self._is_loading = is_loading
@@ -394,14 +398,19 @@ def _shared_by_stores(memory: StateMemory) -> tuple[Any, Any]:
 
 
 def _options(memory: StateMemory) -> Any:
-    from rocksdict import BlockBasedOptions, Options
+    from rocksdict import BlockBasedOptions, DBCompressionType, Options
 
     blocks, buffers = _shared_by_stores(memory)
     options = Options(raw_mode=True)
     options.create_if_missing(True)
+    options.set_compression_type(DBCompressionType.lz4())
     options.set_keep_log_file_num(1)
     options.set_max_open_files(memory.open_files())
     options.set_write_buffer_size(MEMTABLE_BYTES)
+    # The filter is allocated at once, so it is sized for the store's share of the memory.
+    filled = min(1.0, memory.memtables_bytes / memory.store_count / MEMTABLE_BYTES)
+    options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE * filled)
+    options.set_memtable_whole_key_filtering(True)
     options.set_arena_block_size(ARENA_BYTES)
     options.set_write_buffer_manager(buffers)
     table = BlockBasedOptions()
@@ -419,6 +428,7 @@ def _loading_options(memory: StateMemory) -> Any:
 
     options = _options(memory)
     options.set_memtable_factory(MemtableFactory.vector())
+    options.set_memtable_whole_key_filtering(False)
     options.set_allow_concurrent_memtable_write(False)
     options.set_write_buffer_size(LOADING_MEMTABLE_BYTES)
     options.set_max_write_buffer_number(LOADING_MEMTABLES + 2)

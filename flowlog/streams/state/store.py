@@ -93,6 +93,10 @@ class Store(StoreReader, Protocol):
 
     indexes: IndexKeeper | None
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Like `get` for each, but faster."""
+        ...
+
     def write(self, changes: Collection[Change], position: StorePosition) -> None:
         """Apply the changes, those of the indexes, and the position together."""
         ...

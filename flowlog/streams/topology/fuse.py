@@ -8,9 +8,11 @@ through.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence, Set
 from dataclasses import replace
 from functools import partial
+from keyword import iskeyword
+from operator import attrgetter
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
@@ -22,6 +24,7 @@ from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde, plain_of, rewriter_of
+from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
@@ -56,12 +59,10 @@ from .rekeying import grace_behind_ms, has_state, leads_to_state
 from .segment import UNREAD, Gate, InputNames, Segment
 from .sink_rows import migrated_headers
 from .table_rows import regrouper, subscriber
-from .topics import Topic
+from .topics import Topic, declared_ts
+from .used_fields import Repartitions, used_fields
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
-
-Repartitions = Mapping[Node, Topic[Any, Any]]
-"""Steps after which records go through a repartition topic before they reach state."""
 
 _GLOBALS: Final = {
     "Rec": Rec,
@@ -161,7 +162,8 @@ class Fuser(CodeWriter):
             if has_deletes:
                 cursor = self._decode_or_delete(cursor)
             elif topic.timestamp_of is not None or self._reads_value(source, cursor.serde):
-                cursor = self._decode(cursor)
+                used = used_fields(source, _known(cursor.serde, source), self._repartitions)
+                cursor = self._decode(cursor, used)
             cursor = self._source_time(
                 cursor, moved, source, condition="leads and " * is_repartition
             )
@@ -665,7 +667,8 @@ class Fuser(CodeWriter):
                 return True
         return False
 
-    def _decode(self, cursor: Cursor) -> Cursor:
+    def _decode(self, cursor: Cursor, used: Set[str] | None = None) -> Cursor:
+        """`used`: the steps that follow read only these fields."""
         if cursor.value is not None:
             return cursor
         assert cursor.raw is not None, "a value is decoded, or its bytes are at hand"
@@ -674,12 +677,13 @@ class Fuser(CodeWriter):
         if cursor.serde == BYTES:
             self._line(f"{name} = {cursor.raw}")
         else:
-            strict = strict_form(cursor.serde.decode)
+            lenient = partial_decoder(cursor.serde, used)
+            strict = strict_form(lenient)
             decode = self._constant("decode", strict)
-            if strict is cursor.serde.decode:
+            if strict is lenient:
                 self._line(f"{name} = {decode}({cursor.raw})")
             else:
-                self._constants[f"lenient_{decode}"] = cursor.serde.decode
+                self._constants[f"lenient_{decode}"] = lenient
                 self._line(f"try: {name} = {decode}({cursor.raw})")
                 self._line(f"except Exception: {name} = lenient_{decode}({cursor.raw})")
         return replace(cursor, value=name)
@@ -742,8 +746,7 @@ class Fuser(CodeWriter):
         if source is None or source.topic.timestamp_of is None:
             self._line("time = message.timestamp()[1]")
         else:
-            timestamp_of = self._constant("timestamp_of", source.topic.timestamp_of)
-            self._line(f"time = {timestamp_of}({cursor.value})")
+            self._line(f"time = {self._time_in(cursor, source.topic.timestamp_of)}")
             self._check_unit(source, cursor)
         if clock is None:
             return cursor
@@ -752,6 +755,13 @@ class Fuser(CodeWriter):
             self._line(f"if leads: {clock} = max({clock}, getattr(message, 'router_ms', -1))")
             return replace(cursor, is_ahead="is_ahead")
         return replace(cursor, is_ahead=self._move(clock, cursor, None, condition))
+
+    def _time_in(self, cursor: Cursor, reader: Any) -> str:
+        """The expression of a value's time. An attribute costs far less than a call."""
+        field = declared_ts(reader) if isinstance(reader, attrgetter) else ""
+        if field.isascii() and field.isidentifier() and not iskeyword(field):
+            return f"{cursor.value}.{field}"
+        return f"{self._constant('timestamp_of', reader)}({cursor.value})"
 
     def _check_rec_time(self, node: Node, before: Cursor, cursor: Cursor) -> Cursor:
         """Check a time that a function has set."""

@@ -12,11 +12,13 @@ from flowlog.streams.progress.input_plan import InputKind, InputPlan
 from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic, WrittenTopic
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
+from flowlog.streams.serdes.stand_ins import partial_decoder
 
 from .delays import holders, is_awaited, reaches
 from .loops import inputs_behind, loops_fed
 from .nodes import Node, StatefulNode, TableSourceNode
 from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
+from .used_fields import time_fields
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -164,4 +166,5 @@ def plan_input(topology: Topology, source: Source) -> InputPlan:
     is_plain_table = isinstance(node, TableSourceNode) and not node.as_of_joins
     timestamp_of = None if is_plain_table else topic.timestamp_of
     is_table = node.mirrors_topic or source.is_looked_up
-    return InputPlan(topic.name, kind, topic.value_serde.decode, timestamp_of, is_table)
+    decode = partial_decoder(topic.value_serde, time_fields(topic) if timestamp_of else None)
+    return InputPlan(topic.name, kind, decode, timestamp_of, is_table)

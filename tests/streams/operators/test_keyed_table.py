@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 from typing import Any
 
 import pytest
@@ -173,3 +174,21 @@ def test_updates_carry_the_value_that_readers_had_if_somebody_needs_it() -> None
     again = appending(store, keeps_old=True)
     again.process([row("k", "d")])
     assert commit(again, store).updates[0][4] == b"0+a+b+c"
+
+
+def test_a_batch_reads_its_uncached_keys_at_once_and_sees_their_latest_states() -> None:
+    class BatchStore(MemoryStore):
+        def get(self, key: bytes) -> bytes | None:
+            raise AssertionError("a single read")
+
+        def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+            return list(map(super().get, keys))
+
+    random, stores = Random(0), (BatchStore(), MemoryStore())
+    small, whole = appending(stores[0], cache_entries=20), appending(stores[1])
+    for step in range(60):
+        rows = [row(random.choice([None, *map(str, range(80))]), step) for _ in range(20)]
+        small.process(rows)
+        whole.process(rows)
+        if step % 2:
+            assert commit(small, stores[0]) == commit(whole, stores[1])

@@ -31,6 +31,7 @@ from flowlog.streams.progress.order import ReorderDelay, TopicOrder
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.writers import Writers
 from flowlog.streams.transports.memory.log import Message
+from tests.records.fuzz_sorted_rows import fuzz_sorted_rows
 
 TOPIC = "orders-by-customer"
 
@@ -368,3 +369,21 @@ def test_messages_of_the_native_codec_are_ordered_like_any_others(seed: int) -> 
         results.append(taken)
     assert results[0] == results[1]
     assert len(results[0]) > 200
+
+
+def test_the_native_buffer_sorts_like_the_one_in_python() -> None:
+    fuzz_sorted_rows(codec, seed=0, rounds=2_000)
+
+
+@pytest.mark.parametrize(("state", "taken"), [(BEHIND, ["0:0"]), (AT_END, []), (IDLE, [])])
+def test_records_are_not_delayed_while_all_writers_are_behind(state: int, taken: list[str]) -> None:
+    log, topic = Log(), merged(2)
+    topic.order.delay = ReorderDelay(topic.order.received)
+    inputs = Inputs([topic])
+    inputs.waits_to_settle = True
+    log.record(0, 4)
+    log.record(0, 9)
+    log.mark(0, 9)
+    log.mark(1, 5, state)
+    inputs.add(TOPIC, log.read())
+    assert records(take_all(inputs)) == taken

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
-from flowlog.streams.ports import OutRow, Refused, Sender
+from flowlog.streams.ports import OutRow, Refused, Sender, SignedRows
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.nodes import Node
 
@@ -92,12 +92,8 @@ class Outputs:
             if rows:
                 self.before_send(topic, rows)
                 signature = self._signatures.get(topic)
-                if signature is not None:
-                    rows[:] = [
-                        (key, (value or b"") + signature, at_ms, headers, message)
-                        for key, value, at_ms, headers, message in rows
-                    ]
-                refused += [(topic, one) for one in self._send(sender, topic, rows)]
+                sent = rows if signature is None else SignedRows(rows, signature)
+                refused += [(topic, one) for one in self._send(sender, topic, sent)]
                 rows.clear()
                 self._quiet_since_s.pop(topic, None)
         for (topic, partition), changes in self._pinned.items():

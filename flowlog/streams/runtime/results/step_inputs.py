@@ -12,6 +12,7 @@ from flowlog.streams.operators.command_records import is_event, is_replayed
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.rekeying import skips_old_events
 from flowlog.streams.topology.replay import gets_source_value
@@ -119,4 +120,4 @@ def _encoded(step: Node, given: Given) -> bytes | None:
         if not step.reads_values and given.value is None:
             raise TypeError("the step does not read values")
         return None
-    return kept_serde(step).encode(given.value)
+    return kept_serde(step).encode(whole_value(given.value))

@@ -12,6 +12,7 @@ from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.timers import source_message
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
 from flowlog.streams.topology.nodes import Node, OperatorNode, StepContext
 
@@ -101,7 +102,8 @@ class OperatorStages:
             for key, value, timestamp_ms, message, _ in rows:
                 try:
                     if value is not None and serde is not None:
-                        append((key, serde.encode(value), timestamp_ms, None, message))
+                        encoded = serde.encode(whole_value(value))
+                        append((key, encoded, timestamp_ms, None, message))
                     elif source_message(message) is not None:
                         append((key, message.value(), timestamp_ms, None, message))
                 except Exception as error:

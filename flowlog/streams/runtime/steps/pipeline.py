@@ -241,6 +241,10 @@ class Pipeline:
         """How many keys wait for the next commit."""
         return sum(stage.operator.dirty_count() for stage in self._operators)
 
+    def expired_count(self) -> int:
+        """See `Operator.expired_count`."""
+        return sum(stage.operator.expired_count() for stage in self._operators)
+
     def set_releases_updates(self, releases: bool) -> None:
         """See `Operator.releases_updates`."""
         for stage in self._operators:

@@ -19,6 +19,7 @@ from flowlog.streams.operators.timers import source_message
 from flowlog.streams.progress.horizon import DAY_MS, Horizon, TimeRules
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds, time_text, unit_advice
 from flowlog.streams.topology.delays import is_awaited
 from flowlog.streams.topology.nodes import Node
@@ -301,7 +302,7 @@ def _encoded(value: Any, serde: Serde[Any] | None, message: Any) -> bytes | None
     if value is Tombstone:
         return None
     if value is not None and serde is not None:
-        return serde.encode(value)
+        return serde.encode(whole_value(value))
     return None if message is None else message.value()
 
 

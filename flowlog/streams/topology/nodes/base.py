@@ -124,6 +124,11 @@ class Node:
         return True
 
     @property
+    def used_fields(self) -> set[str] | None:
+        """The fields that it reads of its values; None if it may need the values themselves."""
+        return None
+
+    @property
     def changes_key(self) -> bool:
         """Whether records may leave it with another key than they came with."""
         return False

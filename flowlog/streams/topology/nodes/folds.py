@@ -6,12 +6,15 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain, repeat
+from operator import contains, itemgetter
 from typing import Any, Final
 
 import msgspec
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.aggregates import ReadyAggregation
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
@@ -106,6 +109,12 @@ class FoldNode(UserStateNode):
     @property
     def reads_values(self) -> bool:
         return not self.is_count
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        if self.aggregation is not None or self.folds_rows:
+            return None
+        return set() if self.function is None else fields_read(self.function, 1)
 
     @property
     def changes_values(self) -> bool:
@@ -370,7 +379,8 @@ def _without_shapes(then: Callable[[Results], None]) -> Callable[[Results], None
     """Updates carry the stored bytes of the new and the old state, which topics get as they are."""
 
     def emit(updates: Results) -> None:
-        if any(0 in (row[3] or b"") or 0 in (row[4] or b"") for row in updates):
+        both = chain(map(itemgetter(3), updates), map(itemgetter(4), updates))
+        if any(map(contains, filter(None, both), repeat(0))):
             updates = [
                 (*row[:3], *(one and without_shape(one) for one in row[3:])) for row in updates
             ]

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Literal
 
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.as_of_join import AsOfJoin, key_in_row
 from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
@@ -22,6 +23,7 @@ from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.operators.table_join import TableJoin
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key
 from flowlog.streams.windows.kinds import WindowKind
 
@@ -93,12 +95,17 @@ class StreamJoinNode(FunctionNode, StoreNode):
         left, right = (
             self.checked_serde(context, one, keeps_shapes=True) for one in self.side_serdes
         )
+        readers = [
+            partial_decoder(serde, fields_read(self.function.call, side))
+            for side, serde in enumerate((left, right))
+        ]
         return StreamJoin(
             context.stores[self.name],
             left,
             right,
             context.pulse.before(self.function.call),
             how=self.how,
+            readers=readers,
             before_ms=self.before_ms,
             after_ms=self.after_ms,
             grace_ms=self.grace_ms,

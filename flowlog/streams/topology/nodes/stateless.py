@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.streams.call_options import CallOptions
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.functions import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
@@ -88,6 +89,11 @@ class MapNode(FunctionNode):
         return self.function
 
     @property
+    def used_fields(self) -> set[str] | None:
+        is_plain = not (self.buffers or self.global_key or self.function.resources)
+        return fields_read(self.function.call) if is_plain else None
+
+    @property
     def passes_on(self) -> bool:
         return self.function.form is not Form.GENERATOR
 
@@ -112,6 +118,10 @@ class FilterNode(Node):
     def selector(self) -> Callable[[Any], Any] | None:
         return self.function
 
+    @property
+    def used_fields(self) -> set[str] | None:
+        return fields_read(self.function)
+
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         is_kept = bool(self.function(value))
         return is_kept, is_kept, key
@@ -123,6 +133,10 @@ class MergeNode(Node):
 
     kind = "merge"
     keeps_values = True
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        return set()
 
 
 @dataclass(eq=False, kw_only=True)
@@ -142,6 +156,10 @@ class KeyNode(Node):
     @property
     def selector(self) -> Callable[[Any], Any] | None:
         return self.key_of
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        return set() if self.key_of is None else fields_read(self.key_of)
 
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         if self.key_of is None or self.key_serde is None:

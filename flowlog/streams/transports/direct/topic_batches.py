@@ -11,7 +11,7 @@ from flowlog.client.direct.producer import Producer
 from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.native import codec
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.ports import Refused
+from flowlog.streams.ports import Refused, SignedRows
 
 
 class TopicBatches:
@@ -43,7 +43,9 @@ class TopicBatches:
     def add(self, rows: Sequence[Any], partition: int) -> list[Refused]:
         """Returns the rows that cannot be encoded, or are too large for any topic."""
         before_bytes = self._batcher.size_bytes
-        refused: list[Refused] = self._batcher.add(rows, partition, self._keyless_partition())
+        plain, suffix = (rows.unsigned, rows.signature) if type(rows) is SignedRows else (rows, b"")
+        keyless = self._keyless_partition()
+        refused: list[Refused] = self._batcher.add(plain, partition, keyless, suffix)
         may_have_giant = self._batcher.size_bytes - before_bytes > self._body_bytes_max
         has_giant = False
         for body in self._batcher.take(may_have_giant):

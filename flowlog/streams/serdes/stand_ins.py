@@ -1,0 +1,59 @@
+"""Decodes only the fields of a dataclass that the steps read. All others are still checked.
+
+The steps get a `StandIn`, and only if their bytecode does nothing with it but read those fields.
+Whoever finds it another way, as a debugger does, can still read all public attributes.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Set
+from functools import partial
+from typing import Any, ClassVar
+
+import msgspec
+
+from .dataclass_json import Decode, fast_decoder, is_native
+from .serde import Serde
+
+
+class StandIn(msgspec.Struct, gc=False):
+    """A subclass adds the fields that are read. `_encoded` is the whole value's JSON."""
+
+    _encoded: bytes
+    _serde: ClassVar[Serde[Any]]
+
+    def __repr__(self) -> str:
+        return repr(whole_value(self))
+
+
+def partial_decoder(serde: Serde[Any], used: Set[str] | None) -> Decode:
+    """Like `serde.decode`, but it may give a stand-in with the `used` fields. None means all."""
+    if used is None or not is_native(serde.decode):
+        return serde.decode
+    names = [field.name for field in dataclasses.fields(serde.type)]
+    if not used < set(names):  # A property may read any field.
+        return serde.decode
+    others = {name for name in (*names, *dir(serde.type)) if not name.startswith("_")} - used
+    members: dict[str, Any] = {name: property(partial(_read, name)) for name in others}
+    stand_in = msgspec.defstruct(
+        serde.type.__name__,
+        [name for name in names if name in used],
+        bases=(StandIn,),
+        namespace={**members, "_serde": serde},
+    )
+    return fast_decoder(serde.type, serde.decode, stand_in)
+
+
+def whole_value(value: Any) -> Any:
+    """The value that a stand-in stands for; any other value as it is."""
+    if not isinstance(value, StandIn):
+        return value
+    whole = value._serde.decode(value._encoded)
+    for name in value.__struct_fields__[1:]:  # A function may have changed a list in one.
+        object.__setattr__(whole, name, getattr(value, name))
+    return whole
+
+
+def _read(name: str, value: StandIn) -> Any:
+    return getattr(whole_value(value), name)
