@@ -6,12 +6,13 @@ import flowlog as fl
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.ports import BATCH_RECORDS, Committed
-from flowlog.streams.progress.marks import IDLE, pack_mark
+from flowlog.streams.progress import task_progress
+from flowlog.streams.progress.marks import BEHIND, IDLE, pack_mark
 from flowlog.streams.runtime import committer, step_runner, task_loop
 from flowlog.streams.runtime.readiness import is_stuck
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import TaskId
-from tests.streams.runtime.small_apps import FIRST, SECOND, counting, rekeying
+from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, rekeying
 from tests.streams.runtime.stepped_worker import refusal
 
 
@@ -75,6 +76,44 @@ def test_commits_are_further_apart_only_while_there_is_a_backlog(start, since_s,
     run = start(counting(), FIRST)
     run.step({FIRST: count}, after_s=since_s)
     assert run.commit_count() == is_due
+
+
+@pytest.mark.parametrize(
+    ("count", "since_s", "is_due"),
+    [(BATCH_RECORDS, 1.1, False), (BATCH_RECORDS, 3.1, True), (1, 0.2, True)],
+)
+def test_a_join_whose_rows_expire_commits_a_backlog_later(
+    start, monkeypatch, count, since_s, is_due
+):
+    monkeypatch.setattr(task_loop, "TURNOVER_ROWS", 2)
+    app = fl.App("app")
+
+    @app.join(app.topic("in", value=int), app.topic("other", value=int), within="1s", to="out")
+    def add(left: int, right: int) -> int:
+        return left + right
+
+    run = start(app, FIRST, OTHER)
+    run.task.inputs.waits_to_settle = False
+    run.step({FIRST: 2}, after_s=0.2)
+    assert (run.commit_count(), run.committed[FIRST]) == (1, 2)
+    run.write(FIRST, count, (b"k", b"1", 60_000, None, None))
+    run.step(after_s=since_s)
+    assert run.commit_count() == is_due
+
+
+def test_the_transaction_of_a_backlog_has_marks_between_its_records(start, monkeypatch):
+    monkeypatch.setattr(step_runner, "EARLY_ROWS", 1)
+    monkeypatch.setattr(task_progress, "RECORDS_PER_MARK", 5)
+    run = start(rekeying(), FIRST)
+    for time_ms in range(1, 101):
+        run.write(FIRST, row=(b"k", b"1", time_ms, None, None))
+    run.step(after_s=0.15)
+    [topic] = run.task.progress.marks.sent
+    messages = max((run.cluster.log(topic, partition).read()[0] for partition in (0, 1)), key=len)
+    times = [one.timestamp()[1] for one in messages]
+    assert run.commit_count() == 1
+    assert times == sorted(times), "no mark overtakes a record"
+    assert 3 <= run.marks().count(BEHIND) <= 12
 
 
 def test_many_changed_keys_force_a_commit(start, monkeypatch):

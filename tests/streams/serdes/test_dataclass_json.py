@@ -133,7 +133,7 @@ def written_by(app: fl.App, seed: int) -> list:
             value = random.choices([value, None, value.replace(b':"note"', b":5")], [9, 1, 1])[0]
             t.send_raw(random.choice(["bids", "bids", "asks", "offers"]), value, key=b"k")
         topics = [t.read_raw(name) for name in ("good", "late", "totals", "gaps")]
-        letters = [(one.step, one.message, one.value, one.input) for one in t.dead_letters()]
+        letters = [(one.step, one.error, one.value, one.input) for one in t.dead_letters()]
     return [letters, *([(one.key, one.value) for one in records] for records in topics)]
 
 
