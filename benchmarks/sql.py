@@ -1,7 +1,7 @@
-"""`python -m benchmarks.sql`: filter, group and sum by `flowlog sql`, DuckDB and Kafka Streams.
+"""`python -m benchmarks.sql`: filter, group and sum Nexmark's bids by `flowlog sql` and by DuckDB.
 
-DuckDB reads the same events from a JSON Lines file. It and `flowlog sql` are timed from the start of
-their process to its end; Kafka Streams from its first event to its last commit. Every answer is checked.
+DuckDB reads the same events from a JSON Lines file. Both are timed from the start of their process to
+its end. Every answer is checked.
 """
 
 from __future__ import annotations
@@ -15,53 +15,64 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Any, Final
+
+import orjson
+from google.protobuf.message_factory import GetMessageClass
 
 import flowlog as fl
 from benchmarks import report
 from benchmarks.servers import FlowlogServer
-from benchmarks.streams.drain import Drained, WrongAnswersError, drain
-from benchmarks.streams.events import SLOW_MS, answers, events
-from benchmarks.streams.frameworks import FRAMEWORKS
-from benchmarks.streams.inputs import Input
+from benchmarks.streams.drain import Drained, WrongAnswersError
+from benchmarks.streams.events import bids_file, database, rows
+from benchmarks.streams.programs.model import Bid
+from benchmarks.streams.topics import create_input, publish
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.registry.schemas import Resolved, Schema, SchemaType, head_of
+from flowlog.registry.server.decisions import register
+from flowlog.registry.server.store import Store
+from flowlog.registry.types import parse
+from flowlog.schema.annotations import describe
+from flowlog.schema.avro import avro_schema
 from flowlog.streams.control.type_log import publish_types
 from flowlog.streams.transports.direct.transport import admin_of
 
-QUERY: Final = f"select page, sum(ms) as total from {{}} where ms >= {SLOW_MS} group by page"
-JOB: Final = "columns"
-"""The job of `benchmarks.streams` with the same answers."""
+QUERY: Final = "select channel, sum(price) as total from {} where price >= 1000 group by channel"
+_PEER: Final = "DuckDB, from a file"
 _DUCKDB: Final = """
 import duckdb, json, sys
 duckdb.execute("set enable_progress_bar = false")
-for page, total in duckdb.sql(sys.argv[1]).fetchall():
-    print(json.dumps({"page": page, "total": total}))
+for channel, total in duckdb.sql(sys.argv[1]).fetchall():
+    print(json.dumps({"channel": channel, "total": total}))
 """
+_PROTO: Final = """syntax = "proto3";
+message Bid {
+  int64 auction = 1; int64 bidder = 2; int64 price = 3; string channel = 4;
+  string url = 5; int64 date_time = 6; string extra = 7;
+}"""
+_TOPICS: Final = {
+    "JSON": "bids",
+    "JSON with declared types": "declared_bids",
+    "Avro": "avro_bids",
+    "Protobuf": "protobuf_bids",
+}
 
 
-@dataclass
-class Click:
-    user: str
-    page: str
-    ms: int
-    at: int
-
-
-def run_query(arguments: Sequence[str], count: int) -> Drained:
+def run_query(arguments: Sequence[str], count: int, expected: Counter[Any]) -> Drained:
     """Run Python with these arguments. Raises WrongAnswersError."""
     started_s = time.perf_counter()
     with subprocess.Popen([sys.executable, *arguments], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
-        rows = list(map(json.loads, process.stdout))
+        found = list(map(json.loads, process.stdout))
         _, status, used = os.wait4(process.pid, 0)
     seconds = time.perf_counter() - started_s
-    if status or Counter((row["page"], row["total"]) for row in rows) != answers(JOB, count):
-        raise WrongAnswersError(f"{arguments} ended with {status} and {len(rows)} rows")
+    if status or Counter((row["channel"], row["total"]) for row in found) != expected:
+        raise WrongAnswersError(f"{arguments} ended with {status} and {len(found)} rows")
     peak_mb = used.ru_maxrss * (1 if sys.platform == "darwin" else 1024) / 1e6
     return Drained(count, seconds, used.ru_utime + used.ru_stime, peak_mb)
 
@@ -71,7 +82,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.sql", description=__doc__)
     parser.add_argument("--events", type=int, default=10_000_000)
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
-    parser.add_argument("--no-kafka-streams", action="store_true", help="it needs Java and Maven")
     parser.add_argument("--quick", action="store_true", help="few events, to see that it runs")
     options = parser.parse_args(arguments)
     count, rounds = (2_000, 1) if options.quick else (options.events, options.rounds)
@@ -81,8 +91,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         with tempfile.TemporaryDirectory(prefix="flowlog-bench-") as folder:
             ways = _ways(f"127.0.0.1:{server.port}", Path(folder) / "events.jsonl", count)
-            if options.quick or options.no_kafka_streams:
-                del ways["Kafka Streams"]
             runs: dict[str, list[Drained]] = {name: [] for name in ways}
             for _ in range(rounds):
                 for name, run in ways.items():
@@ -95,40 +103,59 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _ways(bootstrap: str, path: Path, count: int) -> dict[str, Callable[[], Drained]]:
-    source, typed = Input(bootstrap, count), Input(bootstrap, count)
-    with path.open("wb") as file:
-        file.writelines(event.encoded() + b"\n" for event in events(count))
+    bids, cluster = bids_file(count), Cluster(ClientSettings(bootstrap))
+    with database() as db:
+        db.execute(f"copy (from '{bids}') to '{path}' (format json)")
+        expected = Counter(db.execute(QUERY.format(f"'{bids}'")).fetchall())
+    create_input(bootstrap, *_TOPICS.values())
+    encoders = _encoders(cluster)
+    for name, topic in _TOPICS.items():
+        encode = encoders.get(name, bytes)
+        publish(bootstrap, topic, ((key, encode(value), at_ms) for key, value, at_ms in rows(bids)))
     app = fl.App("benchmark")
-    app.table(app.topic(typed.topic, value=Click), agg=fl.agg(ms=fl.sum("ms")), name="total")
-    publish_types(admin_of(Cluster(ClientSettings(bootstrap))), app.topology())
+    app.table(app.topic("declared_bids", value=Bid), agg=fl.agg(total=fl.sum("price")), name="sums")
+    publish_types(admin_of(cluster), app.topology())
     ours = ["-m", "flowlog", "sql", "-b", bootstrap, "-o", "jsonl"]
+    ways = {f"flowlog sql, {name}": [*ours, QUERY.format(topic)] for name, topic in _TOPICS.items()}
+    ways[_PEER] = ["-c", _DUCKDB, QUERY.format(f"'{path}'")]
+    return {name: partial(run_query, one, count, expected) for name, one in ways.items()}
+
+
+def _encoders(cluster: Cluster) -> dict[str, Callable[[bytes], bytes]]:
+    """From a bid's JSON to its bytes in the other formats."""
+    avro_head, avro = _register(cluster, json.dumps(avro_schema(describe(Bid), "Bid")), "AVRO")
+    head, proto = _register(cluster, _PROTO, "PROTOBUF")
+    message = GetMessageClass(proto.message_at([0]))
     return {
-        "flowlog sql": partial(run_query, [*ours, QUERY.format(f'"{source.topic}"')], count),
-        "with declared types": partial(run_query, [*ours, QUERY.format(f'"{typed.topic}"')], count),
-        "DuckDB, from a file": partial(
-            run_query, ["-c", _DUCKDB, QUERY.format(f"'{path}'")], count
-        ),
-        "Kafka Streams": partial(
-            drain, FRAMEWORKS["kafka-streams"], JOB, bootstrap, source, deadline_s=1800
-        ),
+        "Avro": lambda bid: avro_head + avro.write(orjson.loads(bid)),
+        "Protobuf": lambda bid: head + b"\0" + message(**orjson.loads(bid)).SerializeToString(),
     }
+
+
+def _register(cluster: Cluster, text: str, form: SchemaType) -> tuple[bytes, Any]:
+    """Returns the bytes that name the schema, and the parsed schema."""
+    decide = partial(
+        register, subject=form, schema=Schema(text, form), schema_id=None, version=None
+    )
+    with closing(Store(cluster)) as store:
+        return head_of(store.change(decide).id), parse(Resolved(text, form))
 
 
 def _table(runs: dict[str, list[Drained]]) -> str:
     rates = {name: median(one.rate for one in own) for name, own in runs.items()}
-    rows = [
+    lines = [
         [
             name,
             f"{median(one.seconds for one in own):.2f}",
             report.number(rates[name]),
-            f"{rates['flowlog sql'] / rates[name]:.2f}",
+            f"{rates[name] / rates[_PEER]:.2f}",
             f"{median(one.cpu_s for one in own):.2f}",
             f"{median(one.peak_mb or 0 for one in own):.0f}",
         ]
         for name, own in runs.items()
     ]
-    header = ["", "seconds", "events/s", "flowlog sql's speed, times", "CPU seconds", "peak MB"]
-    return report.markdown(header, rows)
+    header = ["", "seconds", "events/s", "times DuckDB's speed", "CPU seconds", "peak MB"]
+    return report.markdown(header, lines)
 
 
 if __name__ == "__main__":
