@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal
 from functools import partial, reduce
-from math import ceil, log
+from math import ceil, fsum, isfinite, log
 from operator import add, attrgetter, itemgetter
 from types import GenericAlias, UnionType
 from typing import Any, Final, Generic, NoReturn, TypeVar, overload
@@ -45,12 +45,22 @@ from .serdes.exact import atoms_of, proof_for
 from .serdes.packed import packer, unpacker
 from .serdes.probe import key_type_of
 from .serdes.resolve import serde_for, without_none
-from .serdes.typed_json import field_types, is_dict, may_hold_datetimes, models_in, type_name
+from .serdes.typed_json import (
+    field_types,
+    is_dict,
+    may_hold_datetimes,
+    models_in,
+    type_name,
+    types_in,
+)
 
 R = TypeVar("R")
 
 Of = str | Callable[[Any], Any]
 """A field of the value, or a function of it."""
+
+ROUNDED_OFF: Final = "rounded off "
+"""Begins the names of the state fields that are no columns: a stored state is complete without them."""
 
 ACCURACY: Final = 0.01
 """The maximum relative error of a quantile."""
@@ -183,13 +193,13 @@ class Aggregation(Generic[R]):
     into: Callable[..., R] | None
     columns: Mapping[str, Column]
 
-    def for_values(self, value_type: Any) -> ReadyAggregation:
-        """Generate its functions.
+    def for_values(self, value_type: Any, *, subtracts: bool = False) -> ReadyAggregation:
+        """Generate its functions. `subtracts`: its values are rows, which `undo` takes out again.
 
         Raises:
             ConfigError: a field is missing from the type, or cannot be summed.
         """
-        return _Generator(self, value_type).generate()
+        return _Generator(self, value_type, subtracts=subtracts).generate()
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,7 +292,8 @@ _UNDOABLE: Final = ("count", "sum", "mean", "quantile")
 class _Generator:
     """Writes the functions of one aggregation."""
 
-    def __init__(self, aggregation: Aggregation[Any], value_type: Any) -> None:
+    def __init__(self, aggregation: Aggregation[Any], value_type: Any, *, subtracts: bool) -> None:
+        self._subtracts = subtracts
         self._aggregation = aggregation
         self._value_type = value_type
         self._constants: dict[str, Any] = {
@@ -425,9 +436,9 @@ class _Generator:
             case "count":
                 return "s." + self._part(f"count {known}", x, _COUNT)
             case "sum":
-                return "s." + self._part(f"sum {known}", x, _sum(kind))
+                return "s." + self._total("sum", known, x, kind)
             case "mean":
-                mean = self._part(f"mean {known}", x, _mean(kind))
+                mean = self._total("mean", known, x, kind)
                 if describe(kind).column_kind == "decimal":
                     self._constants["decimal_mean"] = _decimal_mean
                     return f"decimal_mean(*s.{mean}, {column.scale}) if s.{mean}[0] else None"
@@ -450,6 +461,20 @@ class _Generator:
             case "collect":
                 return f"list(s.{self._part(f'list {known}', x, _collect(kind))})"
         return "s." + self._part(f"{column.kind} {known}", x, _one(column.kind, kind))
+
+    def _total(self, which: str, known: str, x: str, kind: Any) -> str:
+        """The state field of a sum or a mean.
+
+        Where floats are subtracted, another field keeps what was rounded off. Otherwise a large
+        row would take the small ones with it when it goes.
+        """
+        part = _sum(kind) if which == "sum" else _mean(kind)
+        if self._subtracts and (kind is Any or float in types_in(kind)):
+            self._constants["add_exactly"] = _add_exactly
+            rest = self._part(f"{ROUNDED_OFF}{which} {known}", x, _ROUNDED_OFF)
+            added, subtracted = (_exact_lines(which, rest, sign) for sign in "+-")
+            part = replace(part, compute=added, undo_compute=_CHECK_FINITE + subtracted)
+        return self._part(f"{which} {known}", x, part)
 
     def _count_distinct(self, name: str, known: str, x: str, kind: Any) -> str:
         if not _may_be(kind, sketches.COUNTABLE):
@@ -622,6 +647,7 @@ _REGISTERS: Final = _Part(
     group_compute="{p} = list(map(sketches.register_of, {x}s))",
     group_store="for k in {p}: s.{p} = sketches.with_rank(s.{p}, *k)",
 )
+_ROUNDED_OFF: Final = _Part(list[float], [], store="s.{p} = {p}", undo_store="s.{p} = {p}")
 _CHECK_FINITE: Final = "if {x} != {x} or {x} in INFINITIES: refuse_undo({p!r}, {x})\n"
 _SCORES: Final = (int, float, Decimal, tuple, time, *_TEXT, *_TIMES)
 
@@ -695,6 +721,24 @@ def _mean(kind: Any) -> _Part:
         group_store="s.{p} = s.{p}[0] + {n}, {p}",
         is_exact=total.is_exact,
     )
+
+
+def _exact_lines(which: str, rest: str, sign: str) -> str:
+    total = "s.{p}" if which == "sum" else "s.{p}[1]"
+    line = f"{{p}}, {rest} = add_exactly({total}, s.{rest}, {sign}{{x}})"
+    return line if which == "sum" else line + "\n{p} = s.{p}[0] " + sign + " 1, {p}"
+
+
+def _add_exactly(total: Any, rest: list[float], value: Any) -> tuple[Any, list[float]]:
+    """The sum of all three as the nearest float, and the floats that it lacks to be exact."""
+    rounded = total + value
+    if not isinstance(rounded, float) or not isfinite(rounded):
+        return rounded, rest
+    terms, parts = [total, *rest, value], []
+    while part := fsum(terms):
+        parts.append(part)
+        terms.append(-part)
+    return parts[0] if parts else 0.0, parts[1:]
 
 
 def _decimal_mean(count: int, total: Decimal | int, scale: int | None) -> Decimal:

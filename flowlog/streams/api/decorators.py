@@ -520,6 +520,7 @@ def add_aggregation(
     ready = aggregation.for_values(given_by(parent)[1])
     node = _fold_node(app, _keyed(source, name, options), name, options)
     if node.folds_rows:
+        ready = aggregation.for_values(given_by(parent)[1], subtracts=True)
         ready.undo(name)  # fail early if it cannot be undone
     node.aggregation = ready
     node.state_serde, node.value_serde = ready.state_serde, ready.result_serde

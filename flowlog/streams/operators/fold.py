@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import add
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -66,12 +67,8 @@ def inlined(function: Callable[[Any, Any], Any]) -> tuple[Callable[[Any, Any], A
 
 def count(name: str) -> Fold:
     """A fold that counts records."""
-    return Fold(name, _increment, int, merge=_add, merges_exactly=True)
+    return Fold(name, _increment, int, merge=add, merges_exactly=True)
 
 
 def _increment(number: int, _value: Any) -> int:
     return number + 1
-
-
-def _add(earlier: int, later: int) -> int:
-    return earlier + later

@@ -8,7 +8,7 @@ is merged into its windows before they are written, emitted or closed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from math import gcd
+from math import gcd, inf
 from typing import Any
 
 from flowlog.streams.records import UNSET
@@ -74,7 +74,7 @@ class HoppingTable(WindowTable):
     def advance(self, stream_time_ms: int) -> list[Update]:
         first_ms = self._open.first_start_ms()
         if first_ms is not None and self._window.is_closed(first_ms, stream_time_ms):
-            self._merge_parts()
+            self._merge_parts(stream_time_ms - self._window.grace_ms)
         return super().advance(stream_time_ms)
 
     def dirty_count(self) -> int:
@@ -89,23 +89,28 @@ class HoppingTable(WindowTable):
             self._entries_of(window_start_ms)
         return self._parts.setdefault(start_ms, {})
 
-    def _merge_parts(self) -> None:
-        """Merge each part into all its windows, even those that closed after its records came."""
-        merge, init = self._fold.merge, self._fold.init
-        assert merge is not None, self._fold.name
-        for part_start_ms, parts in self._parts.items():
+    def _merge_parts(self, before_ms: float = inf) -> None:
+        """Merge parts into all their windows, even those that closed after their records came."""
+        for part_start_ms in [ms for ms in self._parts if ms < before_ms]:
+            # A part has no value if its only record failed.
+            parts = [
+                one for one in self._parts.pop(part_start_ms).values() if one.value is not UNSET
+            ]
             for start_ms in self._starts_over(part_start_ms):
-                for key, part in parts.items():
-                    if part.value is UNSET:  # its only record failed
-                        continue
-                    entry = self._entry(key, start_ms)
-                    state = init() if entry.value is UNSET else entry.value
-                    entry.value = merge(state, part.value)
-                    entry.timestamp_ms = max(entry.timestamp_ms, part.timestamp_ms)
-                    if not entry.is_dirty:
-                        entry.is_dirty = True
-                        self._dirty.append(entry)
-        self._parts.clear()
+                self._merge_into(start_ms, parts)
+
+    def _merge_into(self, start_ms: int, parts: Sequence[Entry]) -> None:
+        merge, init, dirty = self._fold.merge, self._fold.init, self._dirty
+        assert merge is not None, self._fold.name
+        entries = self._entries_of(start_ms)
+        for part in parts:
+            entry = entries.get(part.key) or self._load(entries, part.key, start_ms)
+            entry.value = merge(init() if entry.value is UNSET else entry.value, part.value)
+            if part.timestamp_ms > entry.timestamp_ms:
+                entry.timestamp_ms = part.timestamp_ms
+            if not entry.is_dirty:
+                entry.is_dirty = True
+                dirty.append(entry)
 
 
 class HoppingRowsTable(WindowTable):

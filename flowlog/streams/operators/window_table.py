@@ -302,7 +302,7 @@ class WindowTable(WindowedFold):
         flushed = Flushed()
         encode = self._serde.encode
         updates = flushed.updates if self._emit.when is When.COMMIT else None
-        has_result = self._fold.result is not None
+        result = self._fold.result
         affixed_ms, prefix, suffix = None, b"", b""
         for entry in self._dirty:
             entry.is_dirty = False
@@ -311,16 +311,16 @@ class WindowTable(WindowedFold):
             stored = None if encoded is None else pack_timestamp(timestamp_ms) + encoded
             if start_ms != affixed_ms:
                 affixed_ms = start_ms
-                prefix, suffix = store_key(b"", start_ms), changelog_key(b"", start_ms)
+                prefix, suffix = pack_start(start_ms), changelog_key(b"", start_ms)
             flushed.changes.append((prefix + key, stored))
             flushed.changelog.append((key + suffix, encoded, timestamp_ms))
             if updates is None:
                 continue
-            if has_result:
-                updates.append(self._update(key + pack_start(start_ms), entry))
-            else:
-                value = Tombstone if encoded is None else entry.value
-                updates.append((key + pack_start(start_ms), value, timestamp_ms, encoded, None))
+            value = Tombstone if encoded is None else entry.value
+            if result is not None and encoded is not None:
+                value = result.of(value)
+                encoded = result.encode(value)
+            updates.append((key + prefix, value, timestamp_ms, encoded, None))
         self._dirty.clear()
         for stored_key in self._expired:
             start_ms, key = split_store_key(stored_key)
@@ -360,7 +360,7 @@ class WindowTable(WindowedFold):
 
     def _load(self, entries: dict[bytes, Entry], key: bytes, start_ms: int) -> Entry:
         is_new = start_ms in self._complete
-        entry = Entry(key, start_ms=start_ms) if is_new else self._read(key, start_ms)
+        entry = Entry(key, UNSET, -1, start_ms) if is_new else self._read(key, start_ms)
         entries[key] = entry
         return entry
 
@@ -382,22 +382,17 @@ class WindowTable(WindowedFold):
 
     def _final_values(self, start_ms: int) -> Iterable[Update]:
         entries = self._windows.get(start_ms, {})
-        found = {
-            key: (entry.value, entry.timestamp_ms)
-            for key, entry in entries.items()
-            if entry.value is not UNSET
-        }
+        start = pack_start(start_ms)
         if start_ms not in self._complete:
-            prefix = pack_start(start_ms)
-            for stored_key, stored in self._store.scan(prefix, pack_start(start_ms + 1)):
-                key = stored_key[len(prefix) :]
-                if key not in entries:
+            entries = entries.copy()
+            for stored_key, stored in self._store.scan(start, pack_start(start_ms + 1)):
+                if (key := stored_key[START_BYTES:]) not in entries:
                     timestamp_ms, encoded = unpack_value(stored)
-                    found[key] = (self._serde.decode(encoded), timestamp_ms)
-        suffix = pack_start(start_ms)
+                    entries[key] = Entry(key, self._serde.decode(encoded), timestamp_ms)
+        found = [one for key in sorted(entries) if (one := entries[key]).value is not UNSET]
         if self._fold.result is not None:
-            return [self._final(key + suffix, *found[key]) for key in sorted(found)]
-        return [(key + suffix, found[key][0], found[key][1], None, None) for key in sorted(found)]
+            return [self._final(one.key + start, one.value, one.timestamp_ms) for one in found]
+        return [(one.key + start, one.value, one.timestamp_ms, None, None) for one in found]
 
     def _expire(self, stream_time_ms: int) -> None:
         """Have the next commit delete windows past retention, from store and changelog alike.

@@ -57,6 +57,8 @@ class StepRunner:
 
     def _process(self, task: Task) -> int:
         started_s, takes_frames = self._clock.monotonic_s(), task.pipeline.takes_frames
+        if task.pipeline.takes_columns:
+            self.pace.in_columns.add(task.id)
         limit = self.pace.limit(task.id, takes_frames=takes_frames)
         with self.calling(task):
             count = task.process(limit)

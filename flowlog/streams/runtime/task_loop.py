@@ -11,6 +11,7 @@ from flowlog.streams.ports import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.topology.batch_plan import plan_batches
 
 from .backfiller import Backfiller
 from .committer import REDONE, Committer
@@ -32,6 +33,7 @@ ERASURE_COMMITS: Final = 3
 IDLE_POLL_S: Final = 0.1
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+COLUMN_POLL_RECORDS: Final = 16_000  # see MOST_IN_COLUMNS
 WORK_S: Final = 0.5  # processing time between polls
 TABLE_AWAY_MAX_S: Final = 120.0
 
@@ -74,6 +76,10 @@ class TaskLoop:
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         stages = (one for part in links.topics.topology.sub_topologies for one in part.stages)
         wanted = [stage.node.poll_records for stage in stages]
+        topology = links.topics.topology
+        wanted += [
+            COLUMN_POLL_RECORDS for part in topology.sub_topologies if plan_batches(topology, part)
+        ]
         self._poll_records = max([JOIN_POLL_RECORDS if has_joins else POLL_RECORDS, *wanted])
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
         self._has_indexes = any(node.indexes for _, node in links.topics.topology.stores())

@@ -19,6 +19,7 @@ from msgspec import inspect as info
 from flowlog.records import native
 from flowlog.records.shapes import Column, Kind, Shape, read_columns
 
+from .dataclass_json import is_native
 from .serde import Serde
 from .typed_json import strict_form
 
@@ -46,7 +47,8 @@ _DEPTH_MAX: Final = 16
 
 def field_reader(serde: Serde[Any], paths: Sequence[Path]) -> FieldReader | None:
     """For paths of Python names that lead to scalars. None if only the serde can read the values."""
-    if native.codec is None or serde.format != "json" or strict_form(serde.decode) is serde.decode:
+    is_msgspec = is_native(serde.decode) or strict_form(serde.decode) is not serde.decode
+    if native.codec is None or serde.format != "json" or not is_msgspec:
         return None
     try:
         return FieldReader(serde.type, paths)

@@ -14,6 +14,8 @@ from flowlog.streams.topology.topology import TaskId
 
 FIRST: Final = 1
 MOST: Final = 2_000
+MOST_IN_COLUMNS: Final = 8_000
+"""A batch of columns costs mainly by its keys, which repeat more often in a larger one."""
 MOMENT_S: Final = 0.1
 FRAME_S: Final = 0.5
 """A call with a frame may cost much whatever its size, so frames grow until they take this long."""
@@ -30,6 +32,8 @@ class Pace:
         self._limits: dict[TaskId, int] = {}
         self._recent: dict[TaskId, tuple[float, float]] = {}
         """Messages and seconds; older batches weigh less."""
+        self.in_columns: set[TaskId] = set()
+        """The tasks that take their batches as columns."""
         self._slow: set[TaskId] = set()
         self._wait_limits: dict[TaskId, int] = {}
         self._moments_s: dict[TaskId, float] = {}
@@ -37,7 +41,7 @@ class Pace:
 
     def limit(self, task_id: TaskId, *, takes_frames: bool = False) -> int:
         """How many messages the task should get now."""
-        most = FRAME_ROWS_MAX if takes_frames else MOST
+        most = FRAME_ROWS_MAX if takes_frames else self._most(task_id)
         return min(self._limits.get(task_id, FIRST), self._wait_limits.get(task_id, most))
 
     def rate(self, task_id: TaskId) -> float:
@@ -76,7 +80,10 @@ class Pace:
         elif duration_s > moment_s:
             self._limits[task_id] = max(1, int(count * moment_s / duration_s))
         elif count >= self.limit(task_id) and duration_s < moment_s / 4:
-            self._limits[task_id] = min(MOST, 4 * count)
+            self._limits[task_id] = min(self._most(task_id), 4 * count)
+
+    def _most(self, task_id: TaskId) -> int:
+        return MOST_IN_COLUMNS if task_id in self.in_columns else MOST
 
 
 class OneByOne(Pace):

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.aggregates import ReadyAggregation
+from flowlog.streams.aggregates import ROUNDED_OFF, ReadyAggregation
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
@@ -155,7 +155,7 @@ class FoldNode(UserStateNode):
             return []
         known = msgspec.msgpack.decode(state)
         names = [field.encode_name for field in msgspec.structs.fields(self.state_serde.type)]
-        return [name for name in names if name not in known]
+        return [name for name in names if name not in known and not name.startswith(ROUNDED_OFF)]
 
     def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
         return _without_shapes(then) if self.may_have_shapes else then
