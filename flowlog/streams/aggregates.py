@@ -321,6 +321,7 @@ class _Generator:
             "Aggregated",
             [(name, part.type, part.default) for name, part, _ in self._parts.values()],
             rename={name: known for known, (name, _, _) in self._parts.items()},
+            gc=False,  # Nothing in a state refers back to it.
         )
         try:
             decode = unpacker(state)

@@ -94,7 +94,7 @@ def timestamp_ms_of(value: int | datetime) -> int:
     raise TypeError(_with_advice(problem, value))
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Windowed(Generic[K]):
     """A key together with its window, in milliseconds since 1970.
 
@@ -105,3 +105,8 @@ class Windowed(Generic[K]):
     key: K
     start: int
     end: int | None = None
+
+    def __init__(self, key: K, start: int, end: int | None = None) -> None:
+        """Twice as fast as the generated one, which has to get around `frozen`."""
+        fields = self.__dict__
+        fields["key"], fields["start"], fields["end"] = key, start, end

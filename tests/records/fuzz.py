@@ -16,6 +16,7 @@ import sys
 import sysconfig
 import tempfile
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 from random import Random
 
@@ -84,6 +85,7 @@ def check_batch(batch: bytes) -> bool:
         times = [one.timestamp_ms for one in found]
         assert checked == (min(times), max(times), sum(one.key is None for one in found))
     check_suffix(batch, found)
+    check_groups(found, Random(batch))
     batcher = codec.Batcher(1, 1 << 30)
     batcher.add([(one.key, one.value, one.timestamp_ms, one.headers) for one in found], -1, 0)
     if len(batches := batcher.take(True)) == 1:
@@ -98,6 +100,41 @@ def check_suffix(batch: bytes, records: list[Record]) -> None:
     count = [*fits, False].index(False)
     assert codec.take_suffixed(messages, 0, suffix, 7, "tag", rows) == len(rows) == count
     assert [row[3].value() + suffix for row in rows] == [one.value for one in records[:count]]
+
+
+def check_groups(records: list[Record], random: Random) -> None:
+    chosen = random.choices(records, k=random.randrange(30))
+    keys, values = [one.key for one in chosen], [one.value for one in chosen]
+    times = [one.timestamp_ms + random.randint(-9, 40) for one in chosen]
+    pane, size, every, wait = grid = random.choice([(0, 0, 0, 0), (5, 5, 5, 25), (2, 10, 4, 30)])
+    with suppress(ValueError, TypeError):
+        odd = [keys, times, times, grid, (values,)]
+        odd[random.randrange(5)] = random.choice([None, keys, times[1:], (1, 1, 0, 1), (keys[1:],)])
+        codec.group_rows(*odd)
+    try:
+        clocks, lowest = codec.running_max(times, -1)
+    except ValueError:
+        assert max(map(abs, times)) >= 2**60
+        return
+    assert [-1, *clocks] == list(accumulate(times, max, initial=-1))
+    assert lowest == min(times, default=lowest)
+    places, rest = {}, []
+    for at, (key, time) in enumerate(zip(keys, times, strict=True)):
+        is_late = pane and max(0, time - size + every) // every * every + wait <= clocks[at]
+        if key is None or time < 0 or is_late:
+            rest.append(at)
+        else:
+            places.setdefault((key, pane and time - time % pane), []).append(at)
+    groups = tuple(
+        (
+            *name,
+            max(times[n] for n in ns),
+            len(ns),
+            [values[n] for n in ns if values[n] is not None],
+        )
+        for name, ns in places.items()
+    )
+    assert codec.group_rows(keys, times, clocks, grid, (values,)) == (groups, rest)
 
 
 def some_batch(random: Random) -> bytes:

@@ -43,3 +43,23 @@ def test_regrouping_subtracts_the_previous_result_after_a_restart() -> None:
         t.restart()
         t.send(clicks, Click(2), key="a")
         assert (t.table(pages).get("1"), t.table(pages).get("3")) == (0, 1)
+
+
+def test_a_sum_of_rows_does_not_lose_small_floats_beside_a_large_one():
+    def make():
+        app = fl.App("app")
+        agg = fl.agg(total=fl.sum(float), mean=fl.mean(float))
+        rows = app.table("rows", key=str, value=float)
+        return app, app.table(rows, by=lambda _: "all", name="totals", agg=agg)
+
+    with pytest.MonkeyPatch.context() as patch:  # Earlier releases store only the rounded sums.
+        patch.setattr("flowlog.streams.aggregates.types_in", lambda _: ())
+        earlier, _ = make()
+    app, totals = make()
+    with earlier.test() as driver:
+        driver.send("rows", 0.25, key="a")
+        driver.deploy(app)
+        for key, value in ("b", 1e40), ("c", 1e20), ("d", 0.1), ("b", None), ("c", None):
+            driver.send("rows", value, key=key)
+            driver.restart()
+        assert driver.table(totals)["all"] == {"total": 0.35, "mean": 0.175}

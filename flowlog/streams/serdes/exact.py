@@ -55,11 +55,13 @@ def _proof_for_class(kind: Any, around: tuple[Any, ...]) -> Proof:
     if not isinstance(kind, type) or hasattr(kind, "__post_init__"):
         return _unproven
     if issubclass(kind, msgspec.Struct) and not kind.__struct_config__.dict:
-        fields = _proof_for_each(
-            [one.type for one in msgspec.structs.fields(kind)], (kind, *around)
+        kinds = [one.type for one in msgspec.structs.fields(kind)]
+        scope: dict[str, Any] = {"kind": kind, "astuple": msgspec.structs.astuple}
+        test = _test_of_each("v", kinds, scope, (kind, *around))
+        proof: Proof = eval(
+            f"lambda s: type(s) is kind and (v := astuple(s)) is not None and {test}", scope
         )
-        astuple = msgspec.structs.astuple
-        return lambda value: type(value) is kind and fields(astuple(value))
+        return proof
     if not dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_validator__"):
         return _unproven
     hints, names = typing.get_type_hints(kind, include_extras=True), _field_names(kind)
@@ -77,13 +79,25 @@ def _field_names(kind: Any) -> list[str]:
 def _proof_for_each(kinds: typing.Sequence[Any], around: tuple[Any, ...]) -> Proof:
     """For a sequence that begins with values of these types. One expression, as it runs per record."""
     names: dict[str, Any] = {}
+    proof: Proof = eval(f"lambda v: {_test_of_each('v', kinds, names, around)}", names)
+    return proof
+
+
+def _test_of_each(
+    items: str, kinds: typing.Sequence[Any], names: dict[str, Any], around: tuple[Any, ...]
+) -> str:
+    """The expression that tests `items`. What it refers to is added to `names`."""
     tests = ["True"]
     for at, kind in enumerate(kinds):
+        item, name, parts = f"{items}[{at}]", f"c{len(names)}", typing.get_args(kind)
+        if typing.get_origin(kind) is tuple and parts and Ellipsis not in parts:
+            tests.append(f"type({item}) is tuple and len({item}) == {len(parts)}")
+            tests.append(_test_of_each(item, parts, names, around))
+            continue
         atoms = atoms_of(kind)
-        names[f"c{at}"] = atoms or proof_for(kind, *around)
-        tests.append(f"type(v[{at}]) in c{at}" if atoms else f"c{at}(v[{at}])")
-    proof: Proof = eval(f"lambda v: {' and '.join(tests)}", names)
-    return proof
+        names[name] = atoms or proof_for(kind, *around)
+        tests.append(f"type({item}) in {name}" if atoms else f"{name}({item})")
+    return " and ".join(tests)
 
 
 def _proof_for_all(kind: Any, around: tuple[Any, ...]) -> Proof:

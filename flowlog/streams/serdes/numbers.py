@@ -36,7 +36,7 @@ _to_msgpack: Final = msgspec.msgpack.Encoder(enc_hook=plain_number).encode
 def encode_json(value: Any) -> bytes:
     """Like `msgspec.json.encode`."""
     encoded = _to_json(value)
-    if b"null" not in encoded:
+    if encoded.find(b"null") < 0:  # `in` takes twice as long.
         return encoded
     with suppress(OverflowError):  # an integer beyond 64 bits
         if not _NOT_FINITE.search(_to_msgpack(value)):

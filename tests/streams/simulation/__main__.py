@@ -2,8 +2,11 @@
 
 import argparse
 import sys
+from functools import partial
 from multiprocessing import Pool
 
+from tests.streams.accepted_apps import accepted_app
+from tests.streams.simulation.aggregating import AggregatingApp
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import problem, run
 
@@ -32,12 +35,14 @@ if __name__ == "__main__":
     parser.add_argument("--planted", action="store_true", help="the first seed to find each bug")
     parser.add_argument("--schedule", type=int, default=0, help="with --replay")
     parser.add_argument("--refresh", choices=BUGS, metavar="BUG", help="a seed for planted.py")
+    parser.add_argument("--declared", action="store_true", help="apps that run on columns")
     options = parser.parse_args()
+    make_app = AggregatingApp if options.declared else accepted_app
     if options.refresh:
         print(best_seed(options.refresh, options.seeds))
         sys.exit()
     if options.replay is not None:
-        print(outcome := run(options.replay, schedule=options.schedule))
+        print(outcome := run(options.replay, schedule=options.schedule, make_app=make_app))
         sys.exit(bool(outcome.differences))
     with Pool() as pool:
         if options.planted:
@@ -45,6 +50,7 @@ if __name__ == "__main__":
             for name, text in zip(BUGS, found, strict=True):
                 print(f"{name}: {text or 'NOT FOUND'}")
             sys.exit(not all(found))
-        problems = [*filter(None, pool.imap(problem, range(options.seeds), chunksize=10))]
+        check = partial(problem, make_app=make_app)
+        problems = [*filter(None, pool.imap(check, range(options.seeds), chunksize=10))]
     print(*problems, f"{options.seeds - len(problems)} passed, {len(problems)} failed", sep="\n")
     sys.exit(bool(problems))

@@ -4,7 +4,9 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from math import lcm
+from unittest.mock import patch
 
+from flowlog.streams.runtime.steps import batch_ways
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.accepted_apps import Warnings, accepted_app
 from tests.streams.random_apps import Promises, RandomApp
@@ -74,7 +76,7 @@ def rebuild(simulation, app):
     done_count = pick.randint(0, len(app.inputs))
     backlog(simulation, app, done_count)
     simulation.settle()
-    new = RandomApp(app.seed, promises=app.promises, version=2).app
+    new = type(app)(app.seed, promises=app.promises, version=2).app
     stores = [node.name for _, node in new.topology().stores()]
     tables = stores[app.seed // 2 % len(stores) :][:1] if stores and app.seed % 2 else ()
     run = commands.rebuild(simulation, new, workers=pick.randint(1, 2), tables=tables)
@@ -118,13 +120,14 @@ DRIVES = {
 TURNS = (backlog, live_with_faults, backlog, live, backlog, live_with_faults, rebuild)
 
 
-def run(seed, drive=None, schedule=0):
+@patch.object(batch_ways, "COLUMN_ROWS_MIN", 2)
+def run(seed, drive=None, schedule=0, make_app=accepted_app):
     """Load the tables, drive the input through the app, and close all windows.
 
     Another `schedule` gives the same app and input with other timing and faults.
     """
     drive = drive or TURNS[seed % len(TURNS)]
-    app = accepted_app(seed, DRIVES[drive])
+    app = make_app(seed, DRIVES[drive])
     fault_seed = seed + (schedule << 32)
     with Warnings() as warnings, closing(WorkerSimulation(app.app, fault_seed)) as simulation:
         pick = simulation.random
@@ -148,10 +151,10 @@ def run(seed, drive=None, schedule=0):
         return Outcome(app, simulation, list(app.differences(read)), list(warnings))
 
 
-def problem(seed, schedule=0):
+def problem(seed, schedule=0, make_app=accepted_app):
     """What went wrong with this seed; "" if nothing did."""
     try:
-        differences = run(seed, schedule=schedule).differences
+        differences = run(seed, schedule=schedule, make_app=make_app).differences
     except Exception as error:
         differences = [repr(error)]
     return f"seed {seed}, schedule {schedule}: {differences[0]}" if differences else ""

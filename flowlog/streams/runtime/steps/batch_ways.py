@@ -150,7 +150,10 @@ class ColumnWay(BatchWay):
             if piece.start:
                 self._usual(messages[done : piece.start])
                 self._pipeline.process_stages()
-            is_taken = self._take(messages[piece], keys[piece], values[piece])
+            if piece.stop - piece.start == len(messages):  # Copies would cost 5 %.
+                is_taken = self._take(messages, keys, values)
+            else:
+                is_taken = self._take(messages[piece], keys[piece], values[piece])
             done = piece.stop if is_taken else piece.start
         self._usual(messages[done:])
 
