@@ -1,5 +1,6 @@
-"""The same jobs in flowlog, Quix Streams, Bytewax, Faust and Kafka Streams, a process each.
+"""Nexmark's queries in flowlog, Kafka Streams and Flink SQL.
 
-`events` writes the input and knows the right answers, `programs/` and `kafka_streams/` hold one
-program a framework, `program` runs one, `drain` and `restore` time it, `__main__` prints the table.
+`events` generates the input, `jobs` defines the right answers, and `answers` checks them.
+`programs/`, `kafka_streams/` and `flink/` have the jobs of each framework, and `frameworks` starts
+them. `drain` and `restore` time one run, and `__main__` runs the warm-ups and rounds.
 """

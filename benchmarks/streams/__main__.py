@@ -9,93 +9,145 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from statistics import median
 
 from benchmarks import report
-from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, Server, cpu_seconds
-from benchmarks.streams.drain import drain
-from benchmarks.streams.events import EVENT_BYTES
-from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Baseline, Framework
-from benchmarks.streams.inputs import Inputs
+from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer
+from benchmarks.streams.bare import FUNCTIONS, bare_loop_us
+from benchmarks.streams.drain import Drained, WrongAnswersError, drain
+from benchmarks.streams.frameworks import FRAMEWORKS, Flowlog, Framework, Peer, close_peers
+from benchmarks.streams.inputs import Input, Inputs
+from benchmarks.streams.jobs import JOBS, QUERIES, RESTORE
+from benchmarks.streams.program import ProgramFailedError
 from benchmarks.streams.restore import restore
-from benchmarks.streams.results import Results
+from benchmarks.streams.results import Row, label, table
+from benchmarks.streams.warm_up import has_settled, warm_up
 from flowlog.base.ports import free_port
 
 _QUICK_EVENTS = 2_000
+# All threads or processes of a run join before any of them gets a task.
+_PROPERTIES = {"group.initial.rebalance.delay.ms": "500"}
 
 
 class Benchmark:
-    """The frameworks and jobs of one run."""
+    """Measures one job after another on a broker."""
 
     def __init__(self, options: argparse.Namespace, bootstrap: str, server_pid: int | None) -> None:
-        self._frameworks = [FRAMEWORKS[name] for name in options.frameworks.split(",")]
-        if options.baseline:
-            self._frameworks.append(Baseline(options.baseline.resolve()))
-        self._jobs = options.jobs.split(",")
-        self._count = _QUICK_EVENTS if options.quick else options.events
-        self._key_count = _QUICK_EVENTS if options.quick else options.keys
-        self._rounds = 1 if options.quick else options.rounds
-        self._deadline_s = options.deadline
-        self._bootstrap = bootstrap
-        self._server_pid = server_pid
-        self._inputs = Inputs(bootstrap, options.event_bytes)
-        self.results = Results([framework.name for framework in self._frameworks])
+        self._options, self._bootstrap, self._server_pid = options, bootstrap, server_pid
+        self._inputs = Inputs(bootstrap)
+        self.failed: list[Row] = []
 
-    def run(self) -> None:
-        """All rounds; the order of the frameworks turns from one to the next."""
-        for number in range(self._rounds):
-            for job in self._jobs:
-                for framework in self._frameworks[:: 1 if number % 2 == 0 else -1]:
-                    if job in framework.jobs:
-                        self._run_one(framework, job)
+    def measure(self, job: str) -> list[Row]:
+        """Warm the peers, then run the rounds. Each round reverses the order of the frameworks."""
+        rows = [Row(job, framework) for framework in self._frameworks(job)]
+        for row in rows:
+            with self._noting_failure(row):
+                self._warm_up(row)
+        for number in range(self._options.rounds):
+            for row in rows if number % 2 else reversed(rows):
+                if row not in self.failed:
+                    with self._noting_failure(row):
+                        row.rounds.append(self._run(job, f"round {number + 1}", row.framework))
+        self._add_notes(job, [row for row in rows if row.rounds])
+        return rows
 
-    def _run_one(self, framework: Framework, job: str) -> None:
+    def _frameworks(self, job: str) -> Iterator[Framework]:
+        for name in self._options.frameworks.split(","):
+            if job != RESTORE or name not in ("flink", "flowlog-2"):
+                yield FRAMEWORKS[name]
+        if self._options.baseline:
+            yield Flowlog("baseline", checkout=self._options.baseline)
+
+    def _warm_up(self, row: Row) -> None:
+        if not isinstance(row.framework, Peer):
+            return
+        options, run = self._options, partial(self._run, row.job, "warm-up")
+        row.framework, is_settled = warm_up(
+            replace(row.framework, state=options.peer_state or row.framework.state),
+            lambda peer: run(peer).rate,
+            [int(count) for count in options.threads.split(",")],
+            options.warm_ups,
+        )
+        if not is_settled:
+            row.notes.append("not settled in the warm-up")
+
+    def _run(self, job: str, stage: str, framework: Framework) -> Drained:
+        deadline_s = self._options.deadline
         if job == RESTORE:
-            before_s = self._server_cpu_s()
-            keys = max(1_000, int(self._key_count * framework.share))
-            done = restore(framework, self._bootstrap, keys, deadline_s=self._deadline_s)
-            server_s = self._server_cpu_s() - before_s if self._server_pid else None
+            done = restore(framework, self._bootstrap, self._options.keys, deadline_s=deadline_s)
         else:
+            source, pid = self._input(job, framework), self._server_pid
             done = drain(
-                framework,
-                job,
-                self._bootstrap,
-                self._inputs.of(max(1_000, int(self._count * framework.share))),
-                deadline_s=self._deadline_s,
-                server_pid=self._server_pid,
+                framework, job, self._bootstrap, source, deadline_s=deadline_s, server_pid=pid
             )
-            server_s = done.server_cpu_s
-        self.results.add(job, framework.name, done, server_s)
-        print(f"  {framework.name:14} {job}: {report.number(done.rate)} a second", flush=True)
+        print(
+            f"  {job}, {stage}, {label(framework)}: {report.number(done.rate)} a second, "
+            f"{done.cpu_us:.2f} µs, {done.peak_mb or 0:.0f} MB, "
+            f"{report.number(done.count)} in {done.seconds:.1f} s",
+            flush=True,
+        )
+        return done
 
-    def _server_cpu_s(self) -> float:
-        return cpu_seconds(self._server_pid) if self._server_pid else 0.0
+    def _input(self, job: str, framework: Framework) -> Input:
+        count = self._options.events or JOBS[job].event_count
+        is_slow = isinstance(framework, Peer) and job in framework.slow_jobs
+        return self._inputs.of(job, count // 4 if is_slow else count)
+
+    def _add_notes(self, job: str, rows: Sequence[Row]) -> None:
+        bare_us = 0.0
+        for row in rows:
+            if isinstance(row.framework, Peer):
+                if len(row.rounds) > 1 and not has_settled(row.rates):
+                    row.notes.append("still rising")
+            elif job in FUNCTIONS:
+                bare_us = bare_us or bare_loop_us(job, self._input(job, row.framework).bids)
+                times = median(done.cpu_us for done in row.rounds) / bare_us
+                row.notes.append(f"{times:.2f} times the bare loop's {bare_us:.2f} µs")
+
+    @contextmanager
+    def _noting_failure(self, row: Row) -> Iterator[None]:
+        """A row that fails has no figures, and the other rows go on."""
+        try:
+            yield
+        except (ProgramFailedError, WrongAnswersError) as error:
+            print(f"  {row.job} failed in {row.framework.name}: {error}", flush=True)
+            row.rounds.clear()
+            row.notes.append("failed")
+            self.failed.append(row)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure, print progress and the table."""
+    """Measure, and print each run and the table. Returns 1 if a run has failed."""
     options = _options(arguments)
     print(report.machine(), flush=True)
-    if options.bootstrap:
-        benchmark = Benchmark(options, options.bootstrap, None)
-        benchmark.run()
-    else:
-        server = _server(options)
-        server.start()
-        try:
+    rows: list[Row] = []
+    with ExitStack() as stack:
+        if options.bootstrap:
+            benchmark = Benchmark(options, options.bootstrap, None)
+        else:
+            server = _server(options)
+            server.start()
+            stack.callback(server.discard)
             benchmark = Benchmark(options, f"127.0.0.1:{server.port}", server.pid)
-            benchmark.run()
-        finally:
-            server.discard()
-    print(f"\n{benchmark.results.table(JOBS)}")
-    return 0
+        stack.callback(close_peers)
+        for job in options.jobs.split(","):
+            rows += benchmark.measure(job)
+            if options.save:
+                options.save.write_text(f"{table(rows)}\n", encoding="utf-8")
+    print(f"\n{table(rows)}")
+    return 1 if benchmark.failed else 0
 
 
-def _server(options: argparse.Namespace) -> Server:
+def _server(options: argparse.Namespace) -> KafkaServer | FlowlogServer:
     if options.kafka_script:
-        return KafkaServer(Path(options.kafka_script), options.kafka_port or free_port(KAFKA_PORT))
-    return FlowlogServer()
+        port = options.kafka_port or free_port(KAFKA_PORT)
+        return KafkaServer(Path(options.kafka_script), port, properties=_PROPERTIES)
+    return FlowlogServer(properties=_PROPERTIES)
 
 
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -103,16 +155,28 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--bootstrap", help="HOST:PORT of a broker that runs already")
     parser.add_argument("--kafka-script", default=os.environ.get("FLOWLOG_KAFKA_SCRIPT"))
     parser.add_argument("--kafka-port", type=int, help="its port; a free one otherwise")
-    parser.add_argument("--events", type=int, default=2_000_000)
-    parser.add_argument("--event-bytes", type=int, default=EVENT_BYTES)
+    parser.add_argument("--events", type=int, help="each job has its own default")
     parser.add_argument("--keys", type=int, default=1_000_000, help="of a store to restore")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
-    parser.add_argument("--frameworks", default=",".join(FRAMEWORKS))
+    parser.add_argument(
+        "--frameworks", default="flowlog,flowlog-2,kafka-streams,flink", help=", ".join(FRAMEWORKS)
+    )
+    parser.add_argument("--threads", default="2,1", help="the thread counts that each peer tries")
+    parser.add_argument("--warm-ups", type=int, default=6, help="the most for each peer and job")
+    parser.add_argument("--peer-state", choices=("heap", "rocksdb"), help="in place of its default")
+    parser.add_argument("--save", type=Path, metavar="FILE", help="gets the table after each job")
     parser.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
-    parser.add_argument("--jobs", default=",".join(JOBS))
+    parser.add_argument("--jobs", default=",".join(QUERIES), help=", ".join([*JOBS, RESTORE]))
     parser.add_argument("--deadline", type=float, default=600.0, help="seconds for one run")
     parser.add_argument("--quick", action="store_true", help="few events, to see that it runs")
-    return parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
+    for names, known in (options.jobs, [*JOBS, RESTORE]), (options.frameworks, [*FRAMEWORKS]):
+        if unknown := set(names.split(",")).difference(known):
+            parser.error(f"{min(unknown)} is not one of {', '.join(known)}")
+    if options.quick:
+        options.events = options.keys = _QUICK_EVENTS
+        options.rounds, options.warm_ups, options.threads = 1, 0, "2"
+    return options
 
 
 if __name__ == "__main__":

@@ -100,7 +100,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     other.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
     other.add_argument("--metrics", action="store_true")
     other.add_argument("--profile", type=Path, metavar="FILE", help="for the collapsed stacks")
-    parser.add_argument("--events", type=int, default=500_000)
+    parser.add_argument("--events", default="500000", help="one count, or several with commas")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--jobs", default=",".join(QUERIES))
     options = parser.parse_args(arguments)
@@ -110,8 +110,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         bootstrap = f"127.0.0.1:{server.port}"
         inputs = Inputs(bootstrap)
         for job in options.jobs.split(",") * options.rounds:
-            source = inputs.of(job, options.events)
-            print(f"{job}: {costs(job, bootstrap, source, frameworks)}", flush=True)
+            for count in map(int, options.events.split(",")):
+                used = costs(job, bootstrap, inputs.of(job, count), frameworks)
+                print(f"{job}, {count:,} events: {used}", flush=True)
     finally:
         server.discard()
     return 0

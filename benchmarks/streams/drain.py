@@ -94,9 +94,13 @@ def drain(
 def wait_committed(
     program: Program, bootstrap: str, group: str, source: str, total: int, deadline_s: float
 ) -> None:
-    """Return once the group has committed all of the input."""
+    """Return once the group has committed all of the input, or the job has ended."""
     with CommittedOffsets(bootstrap, group, source) as committed:
-        program.wait_until(lambda: committed.count() >= total, "commit its input", deadline_s)
+        program.wait_until(
+            lambda: program.report("ended") is not None or committed.count() >= total,
+            "commit its input",
+            deadline_s,
+        )
 
 
 def _is_idle(used: Usage) -> bool:

@@ -107,12 +107,16 @@ class Jvm:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A framework on the JVM. `state` is "heap" or "rocksdb"."""
+    """A framework on the JVM. `state` is "heap" or "rocksdb".
+
+    In its `slow_jobs` it gets a quarter of the events, so that a run ends within seconds.
+    """
 
     name: str
     jvm: Jvm
     thread_count: int = 2
     state: str = "rocksdb"
+    slow_jobs: tuple[str, ...] = ()
     updates_windows: bool = False
 
     @contextmanager
@@ -160,8 +164,13 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
     "flowlog-2": Flowlog("flowlog, 2 processes", ("--classic",), process_count=2),
     "flowlog-librdkafka": Flowlog("flowlog, librdkafka", ("--librdkafka",)),
     "flowlog-at-least-once": Flowlog("flowlog, at least once", ("--processing=at_least_once",)),
-    "kafka-streams": Peer("Kafka Streams", Jvm("kafka_streams", "4.3.0"), updates_windows=True),
-    "flink": Peer("Flink SQL", Jvm("flink", "2.2.0")),
+    "kafka-streams": Peer(
+        "Kafka Streams",
+        Jvm("kafka_streams", "4.3.0"),
+        slow_jobs=("q5", "q11", "q4"),
+        updates_windows=True,
+    ),
+    "flink": Peer("Flink SQL", Jvm("flink", "2.2.0"), state="heap"),
 }
 
 

@@ -17,8 +17,9 @@ import time
 import flowlog as fl
 from benchmarks.servers import peak_resident_mb
 from benchmarks.streams.drain import Drained, WrongAnswersError
-from benchmarks.streams.frameworks import FRAMEWORKS, RESTORE
-from benchmarks.streams.programs.flowlog_program import build
+from benchmarks.streams.frameworks import FRAMEWORKS
+from benchmarks.streams.jobs import RESTORE
+from benchmarks.streams.programs.flowlog_jobs import build
 from benchmarks.streams.restore import restore
 from flowlog.client.bounded import read_records
 from flowlog.client.cluster import Cluster
@@ -35,7 +36,7 @@ CHANGELOG = f"{APP}-counts-changelog"
 def _move(bootstrap: str) -> None:
     """Double the partitions, and print what that has cost. It runs in a process of its own."""
     admin = admin_of(Cluster(ClientSettings(bootstrap)))
-    topology = build(RESTORE, f"{APP}-events", f"{APP}-answers", APP, "exactly_once").topology()
+    topology = build(RESTORE, f"{APP}-events", f"{APP}-answers", fl.App(APP)).topology()
     count, started_s = 2 * admin.partition_counts()[CHANGELOG], time.monotonic()
     apply_repartition(admin, plan_repartition(survey_repartition(admin, topology), count))
     print(time.monotonic() - started_s, time.process_time(), peak_resident_mb(os.getpid()) or 0)

@@ -11,18 +11,17 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import replace
+import time
 from uuid import uuid4
 
-from benchmarks.servers import FlowlogServer
+from benchmarks.servers import FlowlogServer, peak_resident_mb
 from benchmarks.streams.drain import Drained, WrongAnswersError, wait_committed
-from benchmarks.streams.events import PARTITION_COUNT, Event, distinct_events, last_values
-from benchmarks.streams.frameworks import RESTORE, Framework
+from benchmarks.streams.events import distinct_bids
+from benchmarks.streams.frameworks import Framework
+from benchmarks.streams.jobs import RESTORE
 from benchmarks.streams.program import Program
-from benchmarks.streams.topics import create_topics, publish, read_all, wait_coordinator
-from flowlog.streams.partitioner import partition_of
+from benchmarks.streams.topics import Output, create_topics, publish, wait_coordinator
+from benchmarks.streams.usage import Usage
 
 _PROBE_COUNT = 8  # keys that are counted again, spread over the partitions
 
@@ -39,44 +38,26 @@ def restore(
     name = name or f"restore-{uuid4().hex[:8]}"
     source, target = f"{name}-events", f"{name}-answers"
     create_topics(bootstrap, source, target)
-    total = publish(bootstrap, source, _events(keys))
+    total = publish(bootstrap, source, distinct_bids(keys))
     wait_coordinator(bootstrap, name, source)
-    arguments = [*framework.command(), RESTORE, bootstrap, source, target, name]
-    with _new_worker(arguments) as program:
+    arguments = RESTORE, bootstrap, source, target, name
+    with framework.running(*arguments) as [program]:
         wait_committed(program, bootstrap, name, source, total, deadline_s)
-    probes = list(_events(_PROBE_COUNT))
-    total += publish(bootstrap, source, probes)
-    with _new_worker(arguments) as program:
+    total += publish(bootstrap, source, distinct_bids(_PROBE_COUNT))
+    with framework.running(*arguments) as [program], Usage([program.pid]) as used:
         wait_committed(program, bootstrap, name, source, total, deadline_s)
-        restored = program.report("restored")
-    if restored is None:
-        raise program.failure("it never said that it had restored")
-    _check(framework, bootstrap, target, probes)
-    return Drained(keys, restored[0], program.cpu_s, program.peak_mb)
+        if (restored := program.report("restored")) is None:
+            raise program.failure("it never said that it had restored")
+    _check_probes(bootstrap, target, 2)
+    return Drained(keys, restored[0], used.cpu_s(0, time.time()), used.peak_mb or None)
 
 
-def _events(count: int) -> Iterator[Event]:
-    """Each in the partition that Kafka's default partitioner gives it."""
-    for event in distinct_events(count):
-        yield replace(event, partition=partition_of(event.user.encode(), PARTITION_COUNT))
-
-
-@contextmanager
-def _new_worker(arguments: Sequence[str]) -> Iterator[Program]:
-    """The program with an empty folder for its state."""
-    with (
-        tempfile.TemporaryDirectory(prefix="flowlog-bench-") as folder,
-        Program([*arguments, folder]) as program,
-    ):
-        yield program
-
-
-def _check(framework: Framework, bootstrap: str, target: str, probes: list[Event]) -> None:
-    records, _ = read_all(bootstrap, target)
-    counts = last_values(records)
-    found = {probe.user: counts[probe.user] for probe in probes}
-    if set(found.values()) != {2}:
-        raise WrongAnswersError(f"{framework.name}: after the restore the counts are {found}")
+def _check_probes(bootstrap: str, target: str, wanted: int) -> None:
+    output = Output(bootstrap, target).read()
+    latest = dict(zip(output.keys, output.values, strict=True))
+    counts = [int(latest.get(key.encode(), 0)) for key, _, _ in distinct_bids(_PROBE_COUNT)]
+    if set(counts) != {wanted}:
+        raise WrongAnswersError(f"each count should be {wanted}, but they are {counts}")
 
 
 def compare_migration(bootstrap: str, keys: int, job: str, *, deadline_s: float) -> None:
@@ -84,25 +65,29 @@ def compare_migration(bootstrap: str, keys: int, job: str, *, deadline_s: float)
     name = f"migrate-{uuid4().hex[:8]}"
     source, target = f"{name}-events", f"{name}-answers"
     create_topics(bootstrap, source, target)
-    total = publish(bootstrap, source, distinct_events(keys))
+    total = publish(bootstrap, source, distinct_bids(keys))
     wait_coordinator(bootstrap, name, source)
     command = [sys.executable, "-m", "benchmarks.streams.programs.flowlog_migration"]
     arguments = [bootstrap, source, target, name]
-    with _new_worker([*command, RESTORE, *arguments]) as program:
+    with (
+        tempfile.TemporaryDirectory(prefix="flowlog-bench-") as folder,
+        Program([*command, RESTORE, *arguments, folder]) as program,
+    ):
         wait_committed(program, bootstrap, name, source, total, deadline_s)
-    probes, times = list(distinct_events(_PROBE_COUNT)), []
+    probes, times = list(distinct_bids(_PROBE_COUNT)), []
     with tempfile.TemporaryDirectory(prefix="flowlog-bench-") as folder:
         for step, word in (RESTORE, "restored"), (job, "migrated"):
             total += publish(bootstrap, source, probes)
             with Program([*command, step, *arguments, folder]) as program:
                 wait_committed(program, bootstrap, name, source, total, deadline_s)
+                peak_mb = peak_resident_mb(program.pid) or 0
             if (took := program.report(word)) is None:
                 raise WrongAnswersError(f"the worker never said that it had {word}")
             times.append(took)
-            print(f"{step}: {took[0]:.2f} s, {took[1]:.2f} s of CPU, peak {program.peak_mb:.0f} MB")
-    counts = last_values(read_all(bootstrap, target)[0])
-    if counts != {probe.user: 3 for probe in probes}:
-        raise WrongAnswersError(f"after the migration the counts are {counts}")
+            print(f"{step}: {took[0]:.2f} s, {took[1]:.2f} s of CPU, peak {peak_mb:.0f} MB")
+    _check_probes(bootstrap, target, 3)
+    if len(set(Output(bootstrap, target).read().keys)) != _PROBE_COUNT:
+        raise WrongAnswersError("the migration passed unchanged rows to a step")
     wall, cpu = (after / before for before, after in zip(*times, strict=True))
     print(f"{keys:,} keys: {wall:.1f} times as long as the restore, {cpu:.1f} times its CPU")
 

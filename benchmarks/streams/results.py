@@ -2,69 +2,66 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import median
 
 from benchmarks import report
 from benchmarks.streams.drain import Drained
+from benchmarks.streams.frameworks import Framework, Peer
+from benchmarks.streams.jobs import JOBS, RESTORE
 
 _HEAD = (
-    "",
+    "job",
     "",
     "events/s",
-    "flowlog, times faster",
-    "worker CPU, µs an event",
-    "broker CPU, µs an event",
-    "peak memory",
+    "rounds",
+    "times the faster peer",
+    "CPU, µs an event",
+    "broker's CPU",
+    "memory",
+    "notes",
 )
 
 
 @dataclass(slots=True)
-class _Cell:
+class Row:
     """The rounds of one job in one framework."""
 
-    rates: list[float] = field(default_factory=list)
-    worker_us: list[float] = field(default_factory=list)
-    server_us: list[float] = field(default_factory=list)
-    peak_mb: list[float] = field(default_factory=list)
+    job: str
+    framework: Framework
+    rounds: list[Drained] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def rates(self) -> list[float]:
+        return [done.rate for done in self.rounds]
 
 
-class Results:
-    """Filled round by round; the table has the medians. The first framework is compared."""
+def label(framework: Framework) -> str:
+    """A framework's name, with a peer's settings."""
+    if isinstance(framework, Peer):
+        return f"{framework.name} (threads: {framework.thread_count})"
+    return framework.name
 
-    def __init__(self, names: Sequence[str]) -> None:
-        self._names = names
-        self._cells: dict[tuple[str, str], _Cell] = {}
 
-    def add(self, job: str, name: str, done: Drained, server_cpu_s: float | None) -> None:
-        """`server_cpu_s`: what the broker used from before the input was written."""
-        cell = self._cells.setdefault((job, name), _Cell())
-        cell.rates.append(done.rate)
-        cell.worker_us.append(done.cpu_s * 1e6 / done.count)
-        if server_cpu_s is not None:
-            cell.server_us.append(server_cpu_s * 1e6 / done.count)
-        if done.peak_mb is not None:
-            cell.peak_mb.append(done.peak_mb)
+def table(rows: Sequence[Row]) -> str:
+    """A Markdown table of the medians."""
+    peers = [row for row in rows if isinstance(row.framework, Peer) and row.rounds]
+    return report.markdown(_HEAD, [_cells(row, peers) for row in rows])
 
-    def table(self, titles: Mapping[str, str]) -> str:
-        """A Markdown table, one line a job and framework."""
-        rows = [
-            [title, name, *self._figures(job, name)]
-            for job, title in titles.items()
-            for name in self._names
-            if (job, name) in self._cells
-        ]
-        return report.markdown(_HEAD, rows)
 
-    def _figures(self, job: str, name: str) -> list[str]:
-        cell = self._cells[job, name]
-        own = self._cells.get((job, self._names[0]))
-        is_other = own is not None and name != self._names[0]
-        return [
-            report.median_text(cell.rates),
-            f"{median(own.rates) / median(cell.rates):.2f}" if own and is_other else "",
-            report.median_text(cell.worker_us),
-            report.median_text(cell.server_us),
-            report.median_text(cell.peak_mb, "MB"),
-        ]
+def _cells(row: Row, peers: Sequence[Row]) -> list[str]:
+    rivals = [median(peer.rates) for peer in peers if peer.job == row.job]
+    served = [one.server_cpu_s * 1e6 / one.count for one in row.rounds if one.server_cpu_s]
+    return [
+        "restore of a store, keys" if row.job == RESTORE else JOBS[row.job].title,
+        label(row.framework),
+        report.median_text(row.rates),
+        ", ".join(map(report.number, row.rates)),
+        f"{median(row.rates) / max(rivals):.2f}" if rivals and row.rounds else "",
+        report.median_text([one.cpu_us for one in row.rounds]),
+        report.median_text(served),
+        report.median_text([one.peak_mb for one in row.rounds if one.peak_mb], "MB"),
+        "; ".join(row.notes),
+    ]

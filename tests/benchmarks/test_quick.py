@@ -128,12 +128,22 @@ def test_the_scale_benchmark_prints_its_table() -> None:
 @pytest.mark.e2e
 @pytest.mark.thorough
 def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> None:
-    jobs = "map,filter,count,tumbling,columns,restore"
+    jobs = "q1,q5,q11,q4,frames,restore"
     table = _run("benchmarks.streams", "--frameworks", "flowlog", "--jobs", jobs)
 
-    for job in ("map to a topic", "count per key", "tumbling sum, on close", "restore of a store"):
-        assert f"| {job}" in table
-    assert "| filter, group and sum on frames" in table
+    for job in ("(q1)", "(q5)", "(q11)", "(q4)", "on frames", "restore of a store, keys"):
+        assert re.search(rf"{re.escape(job)} \| flowlog \| \d", table)
+    assert "times the bare loop" in table
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_other_stream_jobs_get_the_right_answers_in_two_processes() -> None:
+    table = _run(
+        "benchmarks.streams", "--frameworks", "flowlog-2", "--jobs", "q2,q7,q17,fold,large"
+    )
+
+    assert len(re.findall(r"\| flowlog, 2 processes \| \d", table)) == 5
 
 
 @pytest.mark.e2e

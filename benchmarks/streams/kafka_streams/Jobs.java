@@ -1,161 +1,140 @@
+import static java.time.Duration.ofDays;
+import static java.time.Duration.ofSeconds;
+
 import java.time.Duration;
+import java.util.Map;
+import org.apache.kafka.common.serialization.Serde;
 import org.apache.kafka.common.serialization.Serdes;
-import org.apache.kafka.common.utils.Bytes;
 import org.apache.kafka.streams.KeyValue;
 import org.apache.kafka.streams.StreamsBuilder;
-import org.apache.kafka.streams.kstream.Consumed;
-import org.apache.kafka.streams.kstream.EmitStrategy;
-import org.apache.kafka.streams.kstream.Grouped;
-import org.apache.kafka.streams.kstream.Joined;
-import org.apache.kafka.streams.kstream.KStream;
-import org.apache.kafka.streams.kstream.KTable;
-import org.apache.kafka.streams.kstream.Materialized;
-import org.apache.kafka.streams.kstream.Produced;
-import org.apache.kafka.streams.kstream.SessionWindows;
-import org.apache.kafka.streams.kstream.Suppressed;
-import org.apache.kafka.streams.kstream.TimeWindows;
-import org.apache.kafka.streams.kstream.WindowedSerdes;
-import org.apache.kafka.streams.state.KeyValueStore;
-import org.apache.kafka.streams.state.SessionStore;
-import org.apache.kafka.streams.state.WindowStore;
+import org.apache.kafka.streams.kstream.*;
 
-/** The jobs as topologies, each with Kafka Streams' own defaults for stores and caches. */
+/** The jobs of `flowlog_jobs.py` as topologies. Only the needed fields go through a repartition. */
 public final class Jobs {
-    private static final Duration WINDOW = Duration.ofMinutes(1);
-    private static final Duration HOPPING = Duration.ofMinutes(5);
-    private static final Duration GAP = Duration.ofMillis(29_995);
-    private static final Duration RETENTION = Duration.ofHours(1);
-    private static boolean said;
+    private static final Duration GRACE = ofSeconds(4);
+    /** Behind a repartition, time follows the fastest partition, so a short grace loses records. */
+    private static final Duration LONG_GRACE = ofDays(1);
+    private static final Serde<String> TEXT = Serdes.String();
+    private static final Serde<Long> LONG = Serdes.Long();
 
-    public record Doubled(String user, int ms) {
+    public record Bid(
+        long auction, long bidder, long price, String channel, String url, long date_time,
+        String extra) {}
+    public record Auction(
+        long id, String item_name, String description, long initial_bid, long reserve,
+        long date_time, long expires, long seller, long category) {}
+    public record EuroBid(long auction, long bidder, long price, long date_time, String extra) {}
+    public record Price(long auction, long price) {}
+    public record Latest(
+        long auction, long bidder, long price, String channel, String url, long date_time,
+        String extra, long bids) {}
+
+    public static void build(Run run, StreamsBuilder builder) {
+        // Each record's timestamp is its event time.
+        KStream<String, Bid> bids =
+            builder.stream(run.source(), Consumed.with(TEXT, Json.of(Bid.class)));
+        KStream<?, ?> answers = switch (run.job()) {
+            case "q1" -> bids.mapValues(bid -> new EuroBid(
+                bid.auction, bid.bidder, bid.price * 908 / 1000, bid.date_time, bid.extra));
+            case "q2" -> bids.filter((id, bid) -> bid.auction % 123 == 0)
+                .mapValues(bid -> new Price(bid.auction, bid.price));
+            case "q5" -> q5(bids);
+            case "q7" -> q7(bids);
+            case "q11" -> q11(bids);
+            case "q17" -> q17(bids);
+            case "q4" -> q4(bids, builder.stream(
+                run.source() + "-auctions", Consumed.with(TEXT, Json.of(Auction.class))));
+            case "fold" -> fold(bids);
+            case "frames" -> channelTotals(bids);
+            case "large" -> latest(bids);
+            case "restore" -> bids.groupByKey().count().toStream();
+            default -> throw new IllegalArgumentException(run.job());
+        };
+        answers.mapValues(value -> (Object) value)
+            .to(run.target(), Produced.valueSerde(Json.of(Object.class)));
     }
 
-    public record User(String country) {
-    }
-
-    public record Visit(String user, int ms, String country) {
-    }
-
-    public static void build(String job, StreamsBuilder builder, String source, String target) {
-        KStream<String, Event> events = builder.stream(source,
-            Consumed.with(Serdes.String(), Json.of(Event.class))
-                .withTimestampExtractor(new Event.Time()));
-        switch (job) {
-            case "map", "columns-map" -> map(events, target);
-            case "filter" -> filter(events, target);
-            case "count", "restore" -> count(events, target);
-            case "tumbling" -> sum(events, target, TimeWindows.ofSizeWithNoGrace(WINDOW));
-            case "hopping" ->
-                sum(events, target, TimeWindows.ofSizeWithNoGrace(HOPPING).advanceBy(WINDOW));
-            case "session" -> sessions(events, target);
-            case "join" -> join(events, builder, source + "-users", target);
-            case "rekey" -> rekey(events, target);
-            case "columns" -> slowSums(events, target);
-            default -> throw new IllegalArgumentException(job);
-        }
-    }
-
-    private static void map(KStream<String, Event> events, String target) {
-        events.mapValues(event -> {
-            sayFirst();
-            return new Doubled(event.user(), event.ms() * 2);
-        }).to(target, Produced.with(Serdes.String(), Json.of(Doubled.class)));
-    }
-
-    private static void filter(KStream<String, Event> events, String target) {
-        events.filter((user, event) -> {
-            sayFirst();
-            return event.ms() < 500;
-        }).to(target, Produced.with(Serdes.String(), Json.of(Event.class)));
-    }
-
-    private static void count(KStream<String, Event> events, String target) {
-        Materialized<String, Long, KeyValueStore<Bytes, byte[]>> store =
-            Materialized.with(Serdes.String(), Serdes.Long());
-        events.groupByKey(Grouped.with(Serdes.String(), Json.of(Event.class)))
-            .aggregate(() -> 0L, (user, event, count) -> {
-                sayFirst();
-                return count + 1;
-            }, store)
+    /** Counts only grow, so the greatest of their updates is the greatest count. */
+    private static KStream<?, ?> q5(KStream<String, Bid> bids) {
+        return bids.groupByKey()
+            .windowedBy(TimeWindows.ofSizeAndGrace(ofSeconds(10), GRACE).advanceBy(ofSeconds(2)))
+            .count()
             .toStream()
-            .to(target, Produced.with(Serdes.String(), Json.of(Long.class)));
+            .groupBy((key, count) -> key.window().start(), Grouped.with(LONG, LONG))
+            .reduce(Math::max)
+            .toStream().mapValues(count -> Map.of("bids", count));
     }
 
-    private static void rekey(KStream<String, Event> events, String target) {
-        Materialized<String, Long, KeyValueStore<Bytes, byte[]>> store =
-            Materialized.with(Serdes.String(), Serdes.Long());
-        events.groupBy((user, event) -> {
-                sayFirst();
-                return event.page();
-            }, Grouped.with(Serdes.String(), Json.of(Event.class)))
-            .aggregate(() -> 0L, (page, event, count) -> count + 1, store)
+    private static KStream<?, ?> q7(KStream<String, Bid> bids) {
+        return bids.map((id, bid) -> KeyValue.pair("all", bid.price))
+            .groupByKey(Grouped.with(TEXT, LONG))
+            .windowedBy(TimeWindows.ofSizeAndGrace(ofSeconds(10), LONG_GRACE))
+            .reduce(Math::max)
+            .toStream().mapValues(price -> Map.of("price", price));
+    }
+
+    private static KStream<?, ?> q11(KStream<String, Bid> bids) {
+        return bids.map((id, bid) -> KeyValue.pair(Long.toString(bid.bidder), 1L))
+            .groupByKey(Grouped.with(TEXT, LONG))
+            .windowedBy(SessionWindows.ofInactivityGapAndGrace(ofSeconds(10), LONG_GRACE))
+            .count()
+            .toStream().mapValues(count -> count == null ? null : Map.of("bids", count));
+    }
+
+    private static KStream<?, ?> q17(KStream<String, Bid> bids) {
+        return bids.groupByKey()
+            .windowedBy(TimeWindows.ofSizeAndGrace(ofDays(1), GRACE))
+            .aggregate(() -> Longs.of(0, Long.MAX_VALUE, 0, 0),
+                (id, bid, day) -> Longs.of(day[0] + 1, Math.min(day[1], bid.price),
+                    Math.max(day[2], bid.price), day[3] + bid.price),
+                Materialized.with(TEXT, Longs.SERDE))
+            .toStream().mapValues(day -> Map.of("bids", day[0], "lowest", day[1],
+                "highest", day[2], "total", day[3], "mean", (double) day[3] / day[0]));
+    }
+
+    /** An offer is a category and a price. A sum is a total and a count. */
+    private static KStream<?, ?> q4(KStream<String, Bid> bids, KStream<String, Auction> auctions) {
+        return auctions.mapValues(auction -> Longs.of(auction.category, auction.expires))
+            .join(bids.mapValues(bid -> Longs.of(bid.price, bid.date_time)),
+                (auction, bid) -> bid[1] <= auction[1] ? Longs.of(auction[0], bid[0]) : null,
+                JoinWindows.ofTimeDifferenceAndGrace(ofSeconds(2), GRACE).before(Duration.ZERO),
+                StreamJoined.with(TEXT, Longs.SERDE, Longs.SERDE))
+            .filter((id, offer) -> offer != null)
+            .groupByKey(Grouped.with(TEXT, Longs.SERDE))
+            .reduce((best, offer) -> offer[1] > best[1] ? offer : best)
+            .groupBy((id, best) -> KeyValue.pair(Long.toString(best[0]), best[1]),
+                Grouped.with(TEXT, LONG))
+            .aggregate(() -> Longs.of(0, 0),
+                (category, price, sum) -> Longs.of(sum[0] + price, sum[1] + 1),
+                (category, price, sum) -> Longs.of(sum[0] - price, sum[1] - 1),
+                Materialized.with(TEXT, Longs.SERDE))
+            .toStream().mapValues(sum -> Map.of("mean", (double) sum[0] / sum[1]));
+    }
+
+    private static KStream<?, ?> fold(KStream<String, Bid> bids) {
+        return bids.groupByKey()
+            .aggregate(() -> Longs.of(0, 0, 0), (id, bid, ranks) -> {
+                ranks[bid.price < 10_000 ? 0 : bid.price < 1_000_000 ? 1 : 2]++;
+                return ranks;
+            }, Materialized.with(TEXT, Longs.SERDE))
             .toStream()
-            .to(target, Produced.with(Serdes.String(), Json.of(Long.class)));
+            .mapValues(ranks -> Map.of("low", ranks[0], "medium", ranks[1], "high", ranks[2]));
     }
 
-    private static void slowSums(KStream<String, Event> events, String target) {
-        Materialized<String, Long, KeyValueStore<Bytes, byte[]>> store =
-            Materialized.with(Serdes.String(), Serdes.Long());
-        events.filter((user, event) -> {
-                sayFirst();
-                return event.ms() >= 100;
-            })
-            .map((user, event) -> KeyValue.pair(event.page(), (long) event.ms()))
-            .groupByKey(Grouped.with(Serdes.String(), Serdes.Long()))
-            .reduce(Long::sum, store)
-            .toStream()
-            .to(target, Produced.with(Serdes.String(), Json.of(Long.class)));
+    private static KStream<?, ?> channelTotals(KStream<String, Bid> bids) {
+        return bids.filter((id, bid) -> bid.price >= 1_000)
+            .map((id, bid) -> KeyValue.pair(bid.channel, bid.price))
+            .groupByKey(Grouped.with(TEXT, LONG))
+            .reduce(Long::sum)
+            .toStream().mapValues(total -> Map.of("total", total));
     }
 
-    private static void join(
-        KStream<String, Event> events, StreamsBuilder builder, String table, String target) {
-        KTable<String, User> users =
-            builder.table(table, Consumed.with(Serdes.String(), Json.of(User.class)));
-        events.join(users, (event, user) -> {
-                sayFirst();
-                return new Visit(event.user(), event.ms(), user.country());
-            }, Joined.with(Serdes.String(), Json.of(Event.class), Json.of(User.class)))
-            .to(target, Produced.with(Serdes.String(), Json.of(Visit.class)));
-    }
-
-    /** Windows come out once, when they close; a jump of time must not make the store forget them. */
-    private static void sum(KStream<String, Event> events, String target, TimeWindows windows) {
-        Materialized<String, Long, WindowStore<Bytes, byte[]>> store =
-            Materialized.with(Serdes.String(), Serdes.Long());
-        events.groupByKey(Grouped.with(Serdes.String(), Json.of(Event.class)))
-            .windowedBy(windows)
-            .emitStrategy(EmitStrategy.onWindowClose())
-            .aggregate(() -> 0L, (user, event, total) -> add(total, event),
-                store.withRetention(RETENTION))
-            .toStream()
-            .to(target, Produced.with(
-                WindowedSerdes.timeWindowedSerdeFrom(String.class, windows.size()),
-                Json.of(Long.class)));
-    }
-
-    /** With `EmitStrategy.onWindowClose`, sessions were lost unless the store kept them for a day. */
-    private static void sessions(KStream<String, Event> events, String target) {
-        Materialized<String, Long, SessionStore<Bytes, byte[]>> store =
-            Materialized.with(Serdes.String(), Serdes.Long());
-        events.groupByKey(Grouped.with(Serdes.String(), Json.of(Event.class)))
-            .windowedBy(SessionWindows.ofInactivityGapWithNoGrace(GAP))
-            .aggregate(() -> 0L, (user, event, total) -> add(total, event),
-                (user, earlier, later) -> earlier + later, store)
-            .suppress(Suppressed.untilWindowCloses(Suppressed.BufferConfig.unbounded()))
-            .toStream()
-            .to(target, Produced.with(
-                WindowedSerdes.sessionWindowedSerdeFrom(String.class), Json.of(Long.class)));
-    }
-
-    private static long add(long total, Event event) {
-        sayFirst();
-        return total + event.ms();
-    }
-
-    private static void sayFirst() {
-        if (!said) {
-            said = true;
-            System.out.println("first " + System.currentTimeMillis() / 1000.0);
-        }
+    private static KStream<?, ?> latest(KStream<String, Bid> bids) {
+        return bids.groupByKey()
+            .aggregate(() -> new Latest(0, 0, 0, "", "", 0, "", 0),
+                (id, bid, before) -> new Latest(bid.auction, bid.bidder, bid.price, bid.channel,
+                    bid.url, bid.date_time, bid.extra, before.bids + 1),
+                Materialized.with(TEXT, Json.of(Latest.class)))
+            .toStream();
     }
 }

@@ -1,38 +1,51 @@
-import java.time.Duration;
 import java.util.Properties;
-import org.apache.kafka.clients.consumer.ConsumerConfig;
+import org.apache.kafka.common.serialization.Serdes;
+import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.StreamsConfig;
+import org.apache.kafka.streams.TopologyConfig;
 import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThreadExceptionResponse;
+import org.apache.kafka.streams.state.BuiltInDslStoreSuppliers.InMemoryDslStoreSuppliers;
 
-/** Runs one job until SIGTERM. Arguments: JOB BOOTSTRAP INPUT OUTPUT NAME FOLDER. */
+/** Starts a job in Kafka Streams, with settings for throughput. */
 public final class Program {
-    /** With transactions the default is 100: ten times as many of them, and larger changelogs. */
-    private static final String COMMIT_INTERVAL_MS = "1000";
-
-    public static void main(String[] arguments) {
-        StreamsBuilder builder = new StreamsBuilder();
-        Jobs.build(arguments[0], builder, arguments[2], arguments[3]);
-        KafkaStreams streams = new KafkaStreams(builder.build(), settings(arguments));
+    public static AutoCloseable start(Run run) {
+        Properties settings = settings(run);
+        StreamsBuilder builder = new StreamsBuilder(new TopologyConfig(new StreamsConfig(settings)));
+        Jobs.build(run, builder);
+        KafkaStreams streams = new KafkaStreams(builder.build(settings), settings);
         streams.setGlobalStateRestoreListener(new RestoreClock());
         streams.setUncaughtExceptionHandler(error -> {
-            error.printStackTrace();
-            Runtime.getRuntime().halt(1);
+            Main.fail(error);
             return StreamThreadExceptionResponse.SHUTDOWN_APPLICATION;
         });
-        Runtime.getRuntime().addShutdownHook(new Thread(() -> streams.close(Duration.ofSeconds(10))));
         streams.start();
+        return () -> streams.close(CloseOptions.groupMembershipOperation(
+            CloseOptions.GroupMembershipOperation.LEAVE_GROUP));
     }
 
-    private static Properties settings(String[] arguments) {
+    private static Properties settings(Run run) {
         Properties settings = new Properties();
-        settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, arguments[1]);
-        settings.put(StreamsConfig.APPLICATION_ID_CONFIG, arguments[4]);
-        settings.put(StreamsConfig.STATE_DIR_CONFIG, arguments[5]);
-        settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
-        settings.put(StreamsConfig.COMMIT_INTERVAL_MS_CONFIG, COMMIT_INTERVAL_MS);
-        settings.put(ConsumerConfig.AUTO_OFFSET_RESET_CONFIG, "earliest");
+        settings.put("bootstrap.servers", run.bootstrap());
+        settings.put("application.id", run.name());
+        settings.put("state.dir", run.folder());
+        settings.put("default.key.serde", Serdes.StringSerde.class);
+        settings.put("processing.guarantee", "exactly_once_v2");
+        // Each commit flushes the caches, so the default of 100 would be slower.
+        settings.put("commit.interval.ms", 1000);
+        settings.put("transaction.timeout.ms", 60_000);
+        settings.put("num.stream.threads", run.threads());
+        settings.put("topology.optimization", "all");
+        settings.put("statestore.cache.max.bytes", run.hasSmallCache() ? 0 : 256 << 20);
+        if (run.hasSmallCache()) {
+            settings.put("rocksdb.config.setter", SmallCache.class);
+        }
+        if (run.onHeap()) {
+            settings.put("dsl.store.suppliers.class", InMemoryDslStoreSuppliers.class);
+        }
+        Run.PRODUCER.forEach((name, value) -> settings.put("producer." + name, value));
+        Run.CONSUMER.forEach((name, value) -> settings.put("main.consumer." + name, value));
         return settings;
     }
 }

@@ -6,14 +6,11 @@
   <artifactId>kafka-streams-program</artifactId>
   <version>1</version>
   <packaging>pom</packaging>
-  <properties>
-    <version.streams>4.3.0</version.streams>
-  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-streams</artifactId>
-      <version>${version.streams}</version>
+      <version>${version.framework}</version>
     </dependency>
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from unittest.mock import patch
 
 import flowlog as fl
-from benchmarks.streams.programs.flowlog_program import Event
+from benchmarks.streams.programs.model import Bid
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 from flowlog.streams.runtime.tasks.walks import RowWalks
 
@@ -32,17 +32,17 @@ class Visits:
 
 def build(job: str, source: str, target: str, name: str) -> fl.App:
     app = fl.App(name)
-    events = app.topic(source, value=Event, ts="at")
+    bids = app.topic(source, value=Bid, ts="date_time")
     if job == "restore":
 
-        @app.table(events, name="visits")
-        def before(state: VisitsV1, event: Event) -> VisitsV1:
+        @app.table(bids, name="visits")
+        def before(state: VisitsV1, bid: Bid) -> VisitsV1:
             return VisitsV1(state.n + 1)
 
         return app
 
-    @app.table(events)
-    def visits(state: Visits, event: Event) -> Visits:
+    @app.table(bids)
+    def visits(state: Visits, bid: Bid) -> Visits:
         return Visits(state.count + 1)
 
     @visits.migrate
