@@ -268,8 +268,8 @@ class Output(Sender, Protocol):
     def end_transaction_of(self, transactional_id: str) -> None:
         """End another worker's open transaction. If it is alive, it starts from its last commit."""
 
-    def is_expiring(self) -> bool:
-        """Whether an open transaction has used up half of its time."""
+    def is_expiring(self, in_s: float = 0.0) -> bool:
+        """Whether an open transaction has used up half of its time, or will have `in_s` from now."""
 
     def close(self) -> None:
         """Drop what is not committed."""

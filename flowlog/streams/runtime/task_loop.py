@@ -216,8 +216,9 @@ class TaskLoop:
         tasks = self._tasks.running.values()
         pipelines = [task.pipeline for task in tasks if not task.calls.is_waiting]
         expired_count = sum(one.expired_count() for one in pipelines)
-        may_wait = expired_count >= TURNOVER_ROWS and not self._links.output.is_expiring()
-        backlog_s = TURNOVER_COMMIT_S if may_wait else BACKLOG_COMMIT_S
+        backlog_s = TURNOVER_COMMIT_S
+        if expired_count < TURNOVER_ROWS or self._links.output.is_expiring(backlog_s):
+            backlog_s = BACKLOG_COMMIT_S
         interval_s = max(self._commit_interval_s, backlog_s if is_behind else 0.0)
         now_s = self._clock.monotonic_s()
         self._timekeeper.maybe_tick(now_s, interval_s)

@@ -357,7 +357,7 @@ class DirectSender:
     def end_transaction_of(self, transactional_id: str) -> None:
         end_transaction_of(self._settings, transactional_id, self._is_stopping)
 
-    def is_expiring(self) -> bool:
+    def is_expiring(self, in_s: float = 0.0) -> bool:
         return False
 
     def close(self) -> None:
@@ -438,8 +438,8 @@ class DirectTransactionalSender(DirectSender):
                     self._fail(error)
             self._replace_producer()
 
-    def is_expiring(self) -> bool:
-        return time.monotonic() > self._begun_s + self._timeout_s / 2
+    def is_expiring(self, in_s: float = 0.0) -> bool:
+        return time.monotonic() + in_s > self._begun_s + self._timeout_s / 2
 
     def _replace_producer(self) -> None:
         if not self._producer.is_initialized:

@@ -221,8 +221,8 @@ class KafkaSender:
     def end_transaction_of(self, transactional_id: str) -> None:
         end_transaction_of(self._settings, transactional_id)
 
-    def is_expiring(self) -> bool:
-        """Whether an open transaction has used up half of its time."""
+    def is_expiring(self, in_s: float = 0.0) -> bool:
+        """Whether an open transaction has used up half of its time, or will have `in_s` from now."""
         return False
 
     def close(self) -> None:
@@ -454,8 +454,8 @@ class TransactionalSender(KafkaSender):
                 self._abort()
         self._forget_errors()
 
-    def is_expiring(self) -> bool:
-        return self._is_open and time.monotonic() > self._begun_s + self._timeout_s / 2
+    def is_expiring(self, in_s: float = 0.0) -> bool:
+        return self._is_open and time.monotonic() + in_s > self._begun_s + self._timeout_s / 2
 
     def _abort(self) -> None:
         from confluent_kafka import KafkaException

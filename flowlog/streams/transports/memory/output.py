@@ -71,8 +71,8 @@ class MemoryOutput:
     def end_transaction_of(self, transactional_id: str) -> None:
         self._cluster.fence(transactional_id)
 
-    def is_expiring(self) -> bool:
-        expiring_s = self._cluster.clock.now_s - TRANSACTION_TIMEOUT_S / 2
+    def is_expiring(self, in_s: float = 0.0) -> bool:
+        expiring_s = self._cluster.clock.now_s + in_s - TRANSACTION_TIMEOUT_S / 2
         return self._transaction is not None and self._transaction.started_s < expiring_s
 
     def close(self) -> None:
@@ -151,7 +151,7 @@ class BufferedOutput:
     def end_transaction_of(self, transactional_id: str) -> None:
         """There are no other workers."""
 
-    def is_expiring(self) -> bool:
+    def is_expiring(self, in_s: float = 0.0) -> bool:
         return False
 
     def close(self) -> None:
