@@ -346,9 +346,9 @@ def _age_check(
     cluster: Cluster, topic: str, settings: Mapping[str, str]
 ) -> Callable[[OutgoingRecord, int], None] | None:
     """A function that raises for a record that retention would delete; None if there is no limit."""
-    kept_ms = int(settings.get("retention.ms", -1))
-    keeps_times = settings.get("message.timestamp.type") == "CreateTime"
-    if kept_ms < 0 or not keeps_times or "delete" not in settings.get("cleanup.policy", ""):
+    from flowlog.client.configs import timestamp_retention_ms
+
+    if (kept_ms := timestamp_retention_ms(settings)) is None:
         return None
     oldest_ms = time.time_ns() // 1_000_000 - kept_ms
 

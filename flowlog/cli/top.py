@@ -45,6 +45,7 @@ STEP_COLUMNS: Final = (
     Column("failed", "count"),
     Column("late", "count", wide=True),
     Column("dropped", "count", wide=True),
+    Column("unmatched", "count", wide=True),
     Column("calls"),
 )
 INPUT_COLUMNS: Final = (
@@ -339,6 +340,7 @@ def _step_cells(step: Row) -> Row:
         "failed": count("skipped", 0) + count("dead_letters", 0),
         "late": count("late", 0) + count("set_aside", 0),
         "dropped": count("dropped", 0),
+        "unmatched": count("unmatched", 0),
         "calls": f"{step['running_calls']:.1f}/{places}" if places else None,
     }
 

@@ -88,6 +88,20 @@ def settings_of(cluster: Cluster, topic: str) -> dict[str, str]:
     return {setting.name: setting.value or "" for setting in found}
 
 
+def retention_ms(settings: Mapping[str, str]) -> int | None:
+    """How long a topic with these settings keeps a record; None if it deletes none by age."""
+    kept_ms = int(settings.get("retention.ms", -1))
+    return (
+        kept_ms if kept_ms >= 0 and "delete" in settings.get("cleanup.policy", "delete") else None
+    )
+
+
+def timestamp_retention_ms(settings: Mapping[str, str]) -> int | None:
+    """Like `retention_ms`, but None unless it counts from the timestamps that producers set."""
+    is_stamped = settings.get("message.timestamp.type") == "LogAppendTime"
+    return None if is_stamped else retention_ms(settings)
+
+
 def alter_settings(
     cluster: Cluster,
     kind: ResourceKind,

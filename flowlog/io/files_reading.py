@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from flowlog.base.text_files import EncodingError
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, Diagnosis, SourceRun
+from flowlog.streams.losses import note_loss
 
 from .file_rows import GZIP_MAGIC, RowBlock
 from .files_formats import Format, format_of
@@ -209,6 +210,7 @@ class FolderReader:
             if known.gone_ms is None:
                 changes[name] = replace(known, gone_ms=now_ms)
                 if not known.is_done:
+                    note_loss("source")
                     log.warning("%s is gone, and only %d of its rows were read", name, known.rows)
             elif now_ms - known.gone_ms > FORGET_MS:
                 changes[name] = None

@@ -27,6 +27,7 @@ from flowlog.streams.connectors.protocols import (
     OutsideResource,
     SourceRun,
 )
+from flowlog.streams.losses import note_loss
 from flowlog.streams.records import Rec, rec
 from flowlog.streams.runtime.connectors.bad_rows import NOT_THE_ROW
 
@@ -131,6 +132,7 @@ class Session:
         is_present, is_known = self._link.connect(), positions.get("session") == self._client_id
         if is_known and not is_present:
             # Stopping would bring nothing back, and would lose the messages that follow too.
+            note_loss("source")
             log.error(
                 "the MQTT server has lost the session %s, and with it the messages that source %s"
                 " had not read. Turn on its persistence",

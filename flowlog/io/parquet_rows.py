@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import tempfile
 from collections import Counter
@@ -16,6 +17,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.parquet
 
+from flowlog.base.logs import RARELY
 from flowlog.schema.arrow import record_of_arrow
 from flowlog.schema.model import ANY_JSON, DataField, DataType
 from flowlog.streams.connectors.protocols import ConnectorError
@@ -33,6 +35,8 @@ from .file_rows import (
 )
 from .files_problems import DamagedFileError
 from .json_rows import is_json
+
+log: Final = logging.getLogger("flowlog.io")
 
 _BATCH_ROWS: Final = 1024
 
@@ -102,11 +106,17 @@ class _PythonBatch:
     def __init__(self, batch: Any) -> None:
         self._names, self._count = batch.schema.names, len(batch)
         self._errors: list[RowErrors] = [{} for _ in self._names]
-        self._columns = list(map(self._values, batch.columns, self._errors))
+        self._columns = list(map(self._values, self._names, batch.columns, self._errors))
 
-    def _values(self, column: Any, errors: RowErrors) -> list[Any]:
+    def _values(self, name: str, column: Any, errors: RowErrors) -> list[Any]:
         if (held := _in_microseconds(column.type)) != column.type:
-            column = column.cast(held, safe=False)
+            try:
+                column = column.cast(held)
+            except pa.ArrowInvalid:
+                log.warning(
+                    "the nanoseconds of the Parquet column %r are cut off", name, extra=RARELY
+                )
+                column = column.cast(held, safe=False)
         try:
             values: list[Any] = column.to_pylist()
         except (ValueError, OverflowError, KeyError):

@@ -11,6 +11,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from flowlog.streams.losses import note_loss
+
 from .files_pattern import FilePattern
 from .files_problems import Problems, log
 from .tail_assignment import FileAssignment
@@ -165,6 +167,7 @@ class LogTracker:
             return
         was_live = position.offset and not (position.is_rotated or position.is_skipped)
         if was_live and name not in self._lost_s:
+            note_loss("source")
             log.warning(
                 "%s was truncated or removed, and no rotated file has its content;"
                 " lines after byte %d, if it had any, are lost. %s",

@@ -36,7 +36,7 @@ class App(DeclaredApp):
         future_start: whether a stream may begin further ahead of the clock than that.
         replication_factor: of the topics that the app creates; the broker's default if None.
         accept_missing_input: the names of topics from which a backfill may compute results, although
-            records have expired or were compacted.
+            records have expired or were compacted; or of changelogs that have lost their first records.
         accept_grown_input: the names of topics that have got more partitions, and whose keys may
             therefore be split between tasks, or have their records reordered.
         registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.

@@ -11,6 +11,7 @@ from uuid import uuid4
 
 import pytest
 
+import flowlog as fl
 from flowlog import __version__
 from flowlog.base.ports import free_ports
 from flowlog.broker import embedded
@@ -359,3 +360,25 @@ def test_only_a_lasting_wait_and_a_recent_error_are_named():
     assert [one.message for one in check_waits(held, held)] == ["task 0_1 waits for it"]
     old = reading(errors=(ErrorReport(0, "price", "skipped", "ValueError"),))
     assert [one.status for one in check_errors(old, "shop", now_ms=10**9)] == ["ok"]
+
+
+@pytest.mark.thorough
+def test_old_results_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp_path, monkeypatch):
+    monkeypatch.setattr("flowlog.cli.doctor.app.MEASURE_S", 0)
+    name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
+    app = fl.App(name, partitions=1)
+    numbers = app.topic(f"{name}-in", value=int)
+    numbers.to(app.topic(f"{name}-out", value=int, config={"retention.ms": "86400000"}))
+
+    @app.join(numbers, app.table(f"{name}-factors", value=int))
+    def scaled(number: int, factor: int) -> int:
+        return number * factor
+
+    with RunningWorker(app, bootstrap, tmp_path) as worker, app.connect(bootstrap) as client:
+        client.send(numbers, 1, key="k", timestamp=10**12)
+        client.caught_up()
+        worker.wait_until(lambda: "unmatched" in str(worker.ask("/v1/activity")), "counted")
+        worker.wait_until(lambda: worker.ask("/v1/activity")["losses"], "noticed")
+        _, found = doctor(bootstrap, name)
+    assert found["losses"].message.startswith("results are older than their topic's retention")
+    assert found["left-out"].message.endswith("1 without a match in scaled")

@@ -303,6 +303,17 @@ def test_the_96_bit_times_of_parquet_reach_beyond_those_of_nanoseconds(tmp_path)
     assert Driver(source).poll() == rows
 
 
+@pytest.mark.parametrize("time_ns", [1_000, 1_001])
+def test_nanoseconds_of_parquet_are_cut_with_a_warning(tmp_path, caplog, time_ns):
+    import pyarrow.parquet
+
+    table = pyarrow.table({"at": pyarrow.array([time_ns], pyarrow.timestamp("ns"))})
+    pyarrow.parquet.write_table(table, tmp_path / "a.parquet")
+    source = fl.io.files(tmp_path, value=TypedDict("Valid", {"at": datetime}), settle="0s")
+    assert Driver(source).poll() == [{"at": datetime(1970, 1, 1, microsecond=1)}]
+    assert ("column 'at' are cut off" in caplog.text) == (time_ns == 1_001)
+
+
 def test_a_binary_column_of_parquet_is_text_in_a_str_field_and_not_base_64(tmp_path):
     class Mixed(TypedDict):
         name: str

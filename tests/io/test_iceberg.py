@@ -18,6 +18,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.io.iceberg_sink.catalog import Connection
 from flowlog.io.iceberg_sink.errors import hint_if_lasting
+from flowlog.streams.losses import noted_losses
 from tests.io.lake import LATEST, NOTHING, Everything, batch_of, numbers, run_of
 from tests.servers.postgres import PostgresServer
 from tests.servers.s3 import BUCKET, S3Server
@@ -345,6 +346,9 @@ def test_a_rollback_is_warned_of_once(lake, caplog):
             if offset == 2:
                 first = lake.table().snapshots()[0].snapshot_id
                 lake.table().manage_snapshots().rollback_to_snapshot(first).commit()
+                before = noted_losses()
+                writer.stored_offsets()  # An idle sink calls only this.
+                assert noted_losses() - before == {"target": 1}
             writer.write(numbers(offset or None, offset + 1))
             assert caplog.text.count("was rolled back") == (offset >= 2)
 

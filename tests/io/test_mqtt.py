@@ -13,6 +13,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.io.mqtt_link import MqttLink
 from flowlog.security.authority import Authority
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
 from tests.servers.mosquitto import Mosquitto
@@ -77,8 +78,10 @@ def test_a_retained_message_comes_once_and_an_old_filter_brings_nothing(server):
 @pytest.mark.servers
 def test_a_lost_session_is_reported(server, caplog):
     source = fl.io.mqtt(server.url, "a", value=Numbered, client_id="mine")
+    before = noted_losses()
     with reading(source, session="mine") as chunks:
         next(chunks)
+    assert noted_losses() - before == {"source": 1}
     assert "has lost the session mine" in caplog.text
 
 

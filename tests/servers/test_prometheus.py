@@ -87,6 +87,20 @@ def test_a_connector_that_keeps_failing_or_holds_a_long_log_raises_an_alert(tmp_
     check_rules(tmp_path, series, firing)
 
 
+def test_a_loss_raises_an_alert_for_an_hour_even_if_it_came_before_the_first_scrape(tmp_path):
+    values = {"first": "_x80 1x10", "later": "0x80 1x10", "old": "1x90", "none": "0x90"}
+    series = [
+        {"series": f'flowlog_stream_losses_total{{app="{app}"}}', "values": one}
+        for app, one in values.items()
+    ]
+    firing = {
+        "expr": 'count by (app) (ALERTS{alertstate="firing"})',
+        "eval_time": "90m",
+        "exp_samples": [{"labels": f'{{app="{x}"}}', "value": 1} for x in ("first", "later")],
+    }
+    check_rules(tmp_path, series, firing)
+
+
 def test_backups_that_have_stopped_or_never_ran_raise_an_alert(tmp_path):
     """The time is 27 hours, or 1,620 minutes."""
     series = [

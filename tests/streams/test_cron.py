@@ -78,7 +78,7 @@ def test_the_function_needs_no_parameter_and_stays_callable():
         assert [(one.key, one.value) for one in t.read("out")] == [(7, "tick")] * 2
 
 
-def test_of_the_ticks_that_were_missed_the_latest_runs():
+def test_of_the_ticks_that_were_missed_the_latest_runs(caplog):
     app, _ = hourly_app()
     with app.test() as t:
         t.crash()
@@ -87,6 +87,7 @@ def test_of_the_ticks_that_were_missed_the_latest_runs():
         assert values(t) == [5]
         t.advance("30m")
         assert values(t) == [6]
+    assert caplog.text.count("behind, so it runs only its latest tick") == 1
 
 
 @pytest.mark.parametrize("at", ["now", "flushed", "committed"])

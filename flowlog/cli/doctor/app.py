@@ -25,7 +25,8 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .connectors import diagnose_connectors
-from .findings import Finding, Status, listed
+from .findings import Finding, Status, guarded, listed
+from .missing_data import check_left_out, check_letters, check_losses
 
 MEASURE_S: Final = 2.0
 LAG_S: Final = 60.0
@@ -78,6 +79,9 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         yield from (Finding("lag-seconds", "skipped", note) for note in notes)
     connectors = connector_rows(cluster, activity)
     yield from check_deleted([*inputs, *connectors])
+    yield from check_losses(activity)
+    yield from check_left_out(activity)
+    yield from guarded("dead-letters", lambda: check_letters(admin_of(cluster), name, topology))
     if activity.steps:
         yield from check_waits(activity, first)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)

@@ -204,6 +204,16 @@ ALERTS: Final = (
         "Raise the topic's retention, and send them again. `retention.ms` counts from the records' own timestamps.",
     ),
     Alert(
+        "FlowlogDataLoss",
+        "warning",
+        "0m",
+        # A loss that is noticed at the start is a series' first value, which increase() misses.
+        "increase(flowlog_stream_losses_total[1h]) > 0 or (flowlog_stream_losses_total > 0"
+        " unless flowlog_stream_losses_total offset 1h)",
+        "Worker {{ $labels.instance }} of {{ $labels.app }} has noticed lost data: {{ $labels.kind }}.",
+        "`flowlog doctor APP` explains the kind of loss, and the worker's log names the topic or connector.",
+    ),
+    Alert(
         "FlowlogWorkerDown",
         "warning",
         "2m",

@@ -21,6 +21,7 @@ from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import layout_of
 from flowlog.io.equal_keys import KeyChange, RememberedOwners
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
+from flowlog.streams.losses import note_loss
 
 from .catalog import ConflictError, Connection
 from .files import FileChanges, write_files
@@ -75,6 +76,8 @@ class IcebergWriter:
         self._connection = connection
         self._name = name
         self._run = run
+        self._rolled_back: set[int] = set()
+        """The ids of the snapshots whose loss it has reported."""
         self._columns = TableColumns(name, run, options)
         self._layout, self._key_count = self._columns.layout, self._columns.key_count
         checks_keys = run.is_table and self._layout.may_have_equal_keys
@@ -90,6 +93,8 @@ class IcebergWriter:
     def stored_offsets(self) -> Mapping[int, int]:
         with self._connection.mapped_errors():
             table = self._connection.load(self._name)
+        for partition in self._run.partitions:
+            self._warn_of_rollback(table, partition)
         found = {one: self._offset_in(table, one) for one in self._run.partitions}
         return {partition: offset for partition, offset in found.items() if offset is not None}
 
@@ -164,9 +169,13 @@ class IcebergWriter:
             for one in snapshots.values()
             if stored and one.summary and one.summary[name] == stored
         ]
-        ancestor = table.current_snapshot() if last else None
+        if not last or last[-1].snapshot_id in self._rolled_back:
+            return
+        ancestor = table.current_snapshot()
         while ancestor is not None and ancestor.snapshot_id != last[-1].snapshot_id:
             if ancestor.sequence_number < last[-1].sequence_number:
+                self._rolled_back.add(last[-1].snapshot_id)
+                note_loss("target")
                 log.warning(
                     "the table %s was rolled back; the rows of partition %d that it lost are not written again",
                     *(self._name, partition),

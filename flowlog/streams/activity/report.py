@@ -78,8 +78,8 @@ class Graph(Struct, frozen=True):
 class StepReport(Struct, frozen=True):
     """One step, over all tasks. Reading a topic is a step with that topic's name.
 
-    outcomes: "processed" counts the records that it got. "late", "set_aside", "dropped", "skipped"
-        and "dead_letters" count those that it left out; they are absent while zero.
+    outcomes: "processed" counts the records that it got. "late", "set_aside", "dropped", "unmatched",
+        "skipped" and "dead_letters" count those that it left out; they are absent while zero.
     busy_s: how long the task thread was in it, or one of its async calls was running. Sampled.
     call_s: the time of its async calls, added up. Sampled.
     committed_s: `call_s`, or else `busy_s`, as of the last commit. So it matches the `outcomes`.
@@ -150,6 +150,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     standby_lag: in changelog records; None if it is unknown.
     errors: the last ones, newest first.
     inactive_versions: by application id, the state of each version of its app that is not live.
+    losses: how often it has noticed each kind of loss in `streams.losses`; absent while zero.
     """
 
     app: str
@@ -174,3 +175,4 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     errors: tuple[ErrorReport, ...] = ()
     connectors: tuple[ConnectorStatus, ...] = ()
     inactive_versions: dict[str, str] = {}
+    losses: dict[str, int] = {}

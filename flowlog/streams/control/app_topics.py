@@ -26,6 +26,7 @@ from .input_checks import input_problems, undeclared_histories
 from .logs import VersionLog, read_definitions, record_definition
 from .matches import may_pass
 from .new_failures import prepare_failure_topic
+from .result_retention import RetentionWatch
 from .start_checks import check_partition_counts
 from .starting import check_start
 from .state_changes import is_migrating
@@ -99,6 +100,7 @@ class AppTopics:
         stateful = {name for sub in topology.sub_topologies if sub.stores for name in sub.topics}
         self._placed = (stateful & names) - self._repartitions
         """The topics whose producers decide which task's state a key meets."""
+        self.retention = RetentionWatch(admin)
         self._admin, self._clock = admin, admin.clock
         self._asked: Future[Found] | None = None
         self._pending: Future[Found] | None = None

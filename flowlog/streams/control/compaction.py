@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
+from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.topology import Topology
 
@@ -49,6 +50,7 @@ class CompactionWatch:
         except FlowlogError as error:
             log.info("cannot check whether %s was compacted: %s", part, error)
             return
+        note_loss("joined_rows")
         log.error(
             "%s: compaction removed rows of %s after offset %d before the app read them, so joins may"
             " have found an older row, or none. Give the topic a min.compaction.lag.ms that covers the"

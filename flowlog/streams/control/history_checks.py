@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
+from flowlog.client.configs import timestamp_retention_ms
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, TopicPart
@@ -114,14 +115,7 @@ def retention_risks(admin: Admin, topology: Topology, histories: Collection[str]
     sources = (one for part in topology.sub_topologies for one in part.sources)
     steps = in_order([one.node for one in sources if one.node.topic.name in histories])
     for topic in sorted({one.name for step in steps for one in step.sink_topics}):
-        settings = admin.topic_settings(topic)
-        kept_ms = int(settings.get("retention.ms", -1))
-        has_event_times = settings.get("message.timestamp.type") != "LogAppendTime"
-        if (
-            kept_ms >= 0
-            and has_event_times
-            and "delete" in settings.get("cleanup.policy", "delete")
-        ):
+        if (kept_ms := timestamp_retention_ms(admin.topic_settings(topic))) is not None:
             yield (
                 f"{topic} deletes results whose event time is more than {to_text(kept_ms)} ago. To keep"
                 f" those of the history: flowlog topics alter {topic} -s retention.ms=-1{admin.settings.option}"

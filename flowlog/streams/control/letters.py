@@ -11,6 +11,7 @@ from msgspec import UNSET
 from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.client.errors import topic_not_found
 from flowlog.client.offsets import (
+    OffsetRange,
     Partition,
 )
 from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput, letters_of
@@ -51,11 +52,21 @@ class AppLetters:
         """Its own requests, by letter, while an open transaction before them hides them."""
         self._unread_end = 0
 
-    def read(self, *, waits: bool = False) -> list[Letter]:
-        """All letters, oldest first. `waits`: also those behind a transaction that is still open."""
+    def read(self, *, waits: bool = False, offsets_max: int | None = None) -> list[Letter]:
+        """All letters, oldest first.
+
+        Args:
+            waits: also those behind a transaction that is still open.
+            offsets_max: read only so many offsets from the start of each partition.
+        """
         self._read_log()
         parts = self._admin.partitions(self.topics)
         ranges = self._admin.offset_ranges(parts) if waits else stable_ranges(self._admin, parts)
+        if offsets_max is not None:
+            ranges = {
+                part: OffsetRange(one.start, min(one.end, one.start + offsets_max))
+                for part, one in ranges.items()
+            }
         return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
 
     def of_version(self, app: str, *, waits: bool = True) -> list[Letter]:

@@ -16,10 +16,12 @@ from flowlog.client.offsets import (
     Partition,
 )
 from flowlog.streams.errors import StateError
+from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved, rebuild_command
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
+from flowlog.wire.unread import deleted_unread
 
 from .inventory import Inventory, filled_topics, kind_of
 from .lost_offsets import may_resume
@@ -180,6 +182,8 @@ def report_deleted_input(admin: Admin, topology: Topology, inventory: Inventory)
         p: at for p, at in _offsets_of(admin, topology.app).items() if at and p.topic in topics
     }
     for part, held in sorted(admin.offset_ranges(offsets).items()):
+        if deleted_unread((part.topic, part.number, offsets[part]), held.start):
+            note_loss("input")
         if held.start > offsets[part]:
             log.error(
                 "%s: offsets %d to %d of %s were deleted before the app read them, so its results"
@@ -203,6 +207,7 @@ def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventor
         read = _offsets_of(admin, topology.app)
         has_changed = any(end > read.get(part, 0) + 1 for part, end in ends.items())  # 1: a marker
         if has_changed and not admin.members(topology.app):
+            note_loss("deletes")
             log.error(
                 "%s: the app was down for longer than %s keeps deletes (delete.retention.ms), so its"
                 " table may keep rows that were deleted meanwhile. To recompute it, raise version="

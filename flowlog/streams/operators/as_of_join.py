@@ -115,6 +115,8 @@ class AsOfJoin(Operator):
             if version != _DELETED or not self._is_inner:
                 row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
                 self._emit(row, version, results)
+            else:
+                self.unmatched_count += 1
             heappush(self._used, (timestamp_ms, key))
         while self._used and self._used[0][0] <= stream_time_ms:
             timestamp_ms, key = heappop(self._used)

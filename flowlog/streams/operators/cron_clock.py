@@ -5,16 +5,20 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from flowlog.streams.cron_schedule import CronSchedule
+from flowlog.streams.durations import to_text
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.store import Store
 
 from .operator import Operator
 from .rows import Record
 from .timers import TimerCause
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
 
 _LAST: Final = b"last"
 
@@ -44,6 +48,11 @@ class CronClock(Operator):
             yield []  # This makes the task commit.
         if self._next_ms <= until_ms:
             tick_ms = self.fired_ms = self._schedule.latest(self._next_ms, until_ms=until_ms)
+            if tick_ms > self._next_ms:
+                log.warning(
+                    "cron %s is %s behind, so it runs only its latest tick and skips the others",
+                    *(self._key.decode(), to_text(tick_ms - self._next_ms)),
+                )
             self._next_ms = self._schedule.next_after(tick_ms)
             self._writes.put(_LAST, self._text, tick_ms, is_new=False)
             cause = TimerCause("", "cron", self._key, tick_ms)

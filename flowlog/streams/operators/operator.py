@@ -26,6 +26,8 @@ class Operator:
         """How many rows it may keep in memory. The task changes it between commits."""
         self.dropped_count = 0
         """The rows that it has left out, such as those without a key. The task resets it."""
+        self.unmatched_count = 0
+        """The rows that an inner join has found no table's row for. The task resets it."""
         self.late: list[Row] = []
         """Rows that came too late. The task takes them after each `process`."""
         self.partly_late: list[Row] = []

@@ -16,6 +16,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
+from flowlog.streams.losses import note_loss
 
 from .inputs import MANY_MESSAGES, InputTopic, TimeOf
 
@@ -66,6 +67,7 @@ class TableInput(InputTopic):
             newest_first = map(self._time_of, reversed(self._messages[len(times) :]))
             added = [*accumulate(newest_first, min)][::-1]
             if added[0] < self._passed_ms:
+                note_loss("joined_rows")
                 log.warning(_TOO_FAR, self.name, LOOK_AHEAD * self.scale, extra=RARELY)
             at = bisect_right(times, added[0])
             times[at:] = [added[0]] * (len(times) - at) + added
@@ -93,5 +95,6 @@ class FoldedInput(InputTopic):
 
     def take(self, limit: int) -> Sequence[Any]:
         if self._passed_ms >= 0 and min(self._next_times(limit)) <= self._passed_ms:
+            note_loss("joined_rows")
             log.warning(_OUT_OF_ORDER, self.name, extra=RARELY)
         return super().take(limit)

@@ -490,6 +490,7 @@ class _GuardedSender:
         self._letter_topics = topology.dead_letter_topics
         self._before_state = {node.name.encode() for node in all_steps(topology) if has_state(node)}
         self._may_write = may_write
+        self._retention = topics.retention
 
     def send(
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
@@ -498,6 +499,8 @@ class _GuardedSender:
             for error, _ in self._sender.send(topic, rows, 0) if self._notes_failures else ():
                 raise CommitRefusedError(str(error))
         elif topic in self._own_topics or self._may_write(topic):
+            if rows and topic not in self._own_topics:
+                self._retention.check(topic, rows[-1][2])
             return self._sender.send(topic, rows, partition)
         elif topic in self._letter_topics:
             return self._sender.send(self._failure_topic, list(self._held(topic, rows)), 0)

@@ -73,6 +73,8 @@ class CodeWriter:
         self._aheads: dict[str, str | None] = {}
         self._units: dict[str, Node] = {}
         self._counts: dict[str, Node] = {}
+        self._outcomes: dict[str, str] = {}
+        """By the local variable that counts, the expression that it is added to."""
 
     def _loop(self, line: str) -> None:
         """Open a loop that may run for long; see `Pulse`."""
@@ -157,21 +159,23 @@ class CodeWriter:
         self._clocks[clock] = topic
         return f"sent_{clock}"
 
-    def _count(self, node: Node) -> None:
+    def _count(self, node: Node, outcome: str = "records") -> None:
         """Count a record in a local variable, which costs far less than a call."""
         counts = next((name for name, known in self._counts.items() if known is node), None)
         counts = counts or self._name_for("counts")
         self._counts[counts] = node
-        self._line(f"in_{counts} += 1")
+        local = f"{'in' if outcome == 'records' else outcome}_{counts}"
+        self._outcomes[local] = f"{counts}[{outcome!r}]"
+        self._line(f"{local} += 1")
 
     def _end_of_run(self) -> None:
         """Write the `return`, and the lines that set up clocks and counts and store them back."""
         for clock in self._clocks:
             self._first_line(f"sent_{clock} = {clock}.time_ms")
             self._line(f"{clock}.time_ms = sent_{clock}")
-        for counts in self._counts:
-            self._first_line(f"in_{counts} = 0")
-            self._line(f"if in_{counts}: {counts}['records'] += in_{counts}")
+        for local, total in self._outcomes.items():
+            self._first_line(f"{local} = 0")
+            self._line(f"if {local}: {total} += {local}")
         self._line("return stream_time")
 
     def _first_line(self, line: str) -> None:

@@ -381,13 +381,14 @@ class Fuser(CodeWriter):
                 key += f", max({cursor.time}, {self._late_at})"
             self._line(f"{other} = {self._lookup_in(table)}({key})")
             if node.is_inner:
+                outside = self._indent
                 self._open(f"if {other} is None:")
                 if node.global_table is None:
                     step = self._constant("step", node.name)
                     self._line(f"if {cursor.key} is None: keyless({step})")
-                else:
-                    self._line("pass")
-                self._close()
+                    self._open("else:")
+                self._count(node, "unmatched")
+                self._indent = outside
                 self._open("else:")
             arguments += f", {other}"
         if node.buffers:
@@ -689,8 +690,22 @@ class Fuser(CodeWriter):
         cursor = self._decode(cursor)
         if not cursor.may_delete:
             return cursor
-        self._open(f"if {cursor.value} is not Tombstone:")
+        self._open(f"if {cursor.value} is Tombstone:")
+        self._skip_delete()
+        self._close()
+        self._open("else:")
         return replace(cursor, may_delete=False)
+
+    def _skip_delete(self) -> None:
+        """Count a delete that the step leaves out, and warn if a filter keeps it from a topic."""
+        step = self._step
+        if step is None or step.takes_deletes:
+            self._line("pass")
+            return
+        self._count(step, "dropped")
+        for topic in step.sink_topics if isinstance(step, FilterNode) else ():
+            warn = partial(log.warning, _SKIPS_DELETES, step.name, topic.name, extra=RARELY)
+            self._line(f"{self._constant('warn', warn)}()")
 
     def _own_value(self, cursor: Cursor) -> Cursor:
         """Like `_value_only`, for a function that may change the value: copy it if it is shared."""

@@ -12,9 +12,18 @@ from prometheus_client.registry import REGISTRY, Collector, CollectorRegistry
 from flowlog.security import expiry_metrics
 from flowlog.streams.activity.connector_status import State
 from flowlog.streams.activity.report import TaskState, WorkerReport
+from flowlog.streams.losses import MEANINGS
 from flowlog.streams.progress.waits import Reason
 
-OUTCOMES: Final = ("processed", "late", "set_aside", "dropped", "skipped", "dead_letters")
+OUTCOMES: Final = (
+    "processed",
+    "late",
+    "set_aside",
+    "dropped",
+    "unmatched",
+    "skipped",
+    "dead_letters",
+)
 WAIT_REASONS: Final = ("calls", "restore", *(reason.value for reason in Reason))
 
 Values = Mapping[tuple[str, ...], float]
@@ -88,6 +97,12 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
         "Time of the task thread, by what it did. Polling includes waiting for input.",
         ("activity",),
         {(activity,): time_s for activity, time_s in report.thread_s.items()},
+    )
+    yield (
+        "losses",
+        "Times that the worker noticed lost data, and went on. Its log has the details.",
+        ("kind",),
+        {(kind,): report.losses.get(kind, 0) for kind in MEANINGS},
     )
     yield "commits", "Commits.", (), {(): report.commits}
     yield "commit_seconds", "Time of all commits.", (), {(): report.commit_s}

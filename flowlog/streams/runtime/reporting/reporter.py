@@ -13,6 +13,7 @@ from flowlog.base.version import __version__
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.activity.inactive_versions import inactive_versions
 from flowlog.streams.activity.report import Graph, StepReport, TaskReport, TaskState, WorkerReport
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.runtime.readiness import unready_reason
 from flowlog.streams.runtime.restoring.restorer import RestoreJob
 from flowlog.streams.runtime.results.counters import TaskCounts
@@ -31,6 +32,7 @@ class Reporter:
     def __init__(self) -> None:
         self._run_id = uuid.uuid4().hex
         self._started_s = time.monotonic()
+        self._earlier_losses = noted_losses()
         self._times = Times()
         self._sampler: Sampler | None = None
         self._drawn: tuple[Topology, Graph] | None = None
@@ -78,6 +80,7 @@ class Reporter:
             errors=tuple(counters.last_errors()),
             connectors=tuple(connectors),
             inactive_versions={app: one.state for app, one in inactive.items()},
+            losses=dict(noted_losses() - self._earlier_losses),
         )
 
     def _graph(self, topology: Topology) -> Graph:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin, TopicPart, Transport, Work
+from flowlog.streams.refusals import input_missing
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
 from flowlog.streams.topology.nodes import StoreNode
@@ -33,11 +34,12 @@ _RETRY_PAUSE_S: Final = 0.2
 
 @dataclass(frozen=True, slots=True)
 class StoreToRestore:
-    """A store and its changelog partition."""
+    """A store and its changelog partition. `accepts_gap`: the changelog may lack its first records."""
 
     node: StoreNode
     store: Store
     changelog: Partition
+    accepts_gap: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -186,13 +188,14 @@ class _Running:
         elif missing_count > 1:  # A commit writes at least two rows, so one is its marker.
             start_over_if_stale(item.store, item.node.name, self._started_ms)
         if log_range.start > item.store.position().changelog_offset:
-            log.error(
-                "%s starts at offset %d, so table %s lacks the rows before that. Reset the app to"
-                " recompute it",
-                item.changelog,
-                log_range.start,
-                item.node.name,
+            reason = (
+                f"{item.changelog} starts at offset {log_range.start}, so table {item.node.name}"
+                " lacks the rows that were last written before that"
             )
+            if not item.accepts_gap:
+                remedy = "recompute the table with flowlog app reset"
+                raise input_missing(item.changelog.topic, reason, remedy)
+            log.warning("%s", reason)
         self._at = max(item.store.position().changelog_offset, log_range.start)
         self.start_offset = self._at
         self._restoring = Restoring(item.node, item.store, job.stream_time_ms)

@@ -214,6 +214,7 @@ class Standbys:
             TaskId(self._topology.sub_topology_of(topic).number, partition)
             for topic, partition in parts
         }
+        new = self._openable(tasks)  # First, because a task may start during this request.
         wanted = {
             (node.name, task.partition): node
             for task in sorted(tasks)
@@ -225,7 +226,7 @@ class Standbys:
             for key in [key for key in self._standbys if key not in wanted]:
                 self._standbys.pop(key).store.close()
             for (name, partition), node in wanted.items():
-                if (name, partition) not in self._standbys:
+                if (name, partition) in new:
                     self._open(node, partition)
             self._by_changelog = {
                 (self._topology.changelog_of(node), partition): (name, partition)
@@ -234,6 +235,23 @@ class Standbys:
             }
             if set(self._by_changelog) != before:
                 self._assign(reader)
+
+    def _openable(self, tasks: set[TaskId]) -> list[tuple[str, int]]:
+        """The stores without a standby, unless that would skip deleted records of their changelog."""
+        topology = self._topology
+        parts = {
+            (node.name, task.partition): Partition(topology.changelog_of(node), task.partition)
+            for task in sorted(tasks)
+            for node in topology.sub_topologies[task.sub_topology].stores
+            if (node.name, task.partition) not in self._standbys
+        }
+        try:
+            ranges = self._admin.offset_ranges(list(parts.values())) if parts else {}
+        except FlowlogError as error:
+            log.debug("cannot read the offsets of the changelogs: %s", error)
+            return []
+        accepted = topology.accepted_missing
+        return [key for key, one in parts.items() if not ranges[one].start or one.topic in accepted]
 
     def _follow_migration(self, *, is_running: bool) -> None:
         if self._is_migrating and not is_running and (keys := dict(self._by_changelog)):

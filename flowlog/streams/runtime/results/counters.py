@@ -15,7 +15,7 @@ from typing import Final, Literal
 from flowlog.streams.activity.report import ErrorReport
 from flowlog.streams.topology.topology import TaskId
 
-Outcome = Literal["records", "late", "set_aside", "dropped", "skipped", "dead_letters"]
+Outcome = Literal["records", "late", "set_aside", "dropped", "unmatched", "skipped", "dead_letters"]
 
 ERRORS_KEPT: Final = 10
 """For each step, so that one that always fails does not hide the errors of the others."""
@@ -29,6 +29,7 @@ class StepCounts:
     late: too late for its windows, whether they went to a `late=` topic or not.
     set_aside: with a time that is too far ahead.
     dropped: without a key, or without a value.
+    unmatched: left out by an inner join with a table, which had no row for them.
     skipped, dead_letters: failed, and handled by `on_error=`.
     """
 
@@ -38,6 +39,7 @@ class StepCounts:
     dropped: int = 0
     skipped: int = 0
     dead_letters: int = 0
+    unmatched: int = 0
 
 
 @dataclass(frozen=True, slots=True)

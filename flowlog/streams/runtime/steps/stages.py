@@ -107,6 +107,9 @@ class OperatorStage:
             keyless = (row[3] for rows in self.inputs for row in rows if row[0] is None)
             self._drops.in_operator(self.node, operator.dropped_count, next(keyless, None))
             operator.dropped_count = 0
+        if operator.unmatched_count:
+            self._counts["unmatched"] += operator.unmatched_count
+            operator.unmatched_count = 0
         for rows in self.inputs:
             rows.clear()
 

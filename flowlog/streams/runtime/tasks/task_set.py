@@ -296,6 +296,7 @@ class TaskSet:
                 node,
                 stores[node.name],
                 Partition(self._topology.changelog_of(node), task_id.partition),
+                self._topology.changelog_of(node) in self._topology.accepted_missing,
             )
             for node in sub_topology.stores
         ]

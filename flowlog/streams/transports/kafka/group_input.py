@@ -10,6 +10,8 @@ from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.offsets import Partition, start_offsets
+from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import (
     OFFSET_UNKNOWN,
     Committed,
@@ -18,6 +20,7 @@ from flowlog.streams.ports import (
     GroupTerms,
     TopicPart,
 )
+from flowlog.wire.unread import deleted_unread
 
 from .abandoned_commits import end_abandoned_commits
 from .group_protocol import GroupProtocol, is_waiting_for
@@ -95,6 +98,16 @@ class ClusterInput(GroupInput):
                     *part,
                     offset,
                 )
+                if not self._terms.connector_id and self._may_have_lost_records(part, offset):
+                    note_loss("input")
+
+    def _may_have_lost_records(self, part: TopicPart, offset: int) -> bool:
+        """In a quiet topic, retention may have deleted only the marker after the last record."""
+        try:
+            [start] = start_offsets(self._quick_cluster, [Partition(*part)]).values()
+        except ClientError:
+            return True
+        return deleted_unread((*part, offset), start) > 0
 
     def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         """The partitions to start and their committed offsets; retries while a broker is down.

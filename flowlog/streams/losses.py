@@ -1,0 +1,34 @@
+"""Counts the losses of data that a worker notices and cannot undo, so that its report shows them.
+
+Whoever notices a loss logs the details. The counts belong to the process, as its log does.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final, Literal
+
+Kind = Literal["input", "deletes", "joined_rows", "results", "source", "target"]
+
+MEANINGS: Final[Mapping[str, str]] = {
+    "input": "input was deleted before the app read it",
+    "deletes": "compaction may have removed deletes before a table read them",
+    "joined_rows": "a join may have missed rows that were compacted or out of order",
+    "results": "results are older than their topic's retention, so the broker may delete them",
+    "source": "a source has lost a file or a session, which may have had unread records",
+    "target": "a sink's target was rolled back, and lacks rows",
+}
+
+_counts: Final = Counter[str](dict.fromkeys(MEANINGS, 0))
+"""It has all its keys from the start, so that any thread can copy it."""
+
+
+def note_loss(kind: Kind) -> None:
+    """Count one event, however many records it concerns."""
+    _counts[kind] += 1
+
+
+def noted_losses() -> Counter[str]:
+    """The events of each kind since the process started."""
+    return _counts.copy()

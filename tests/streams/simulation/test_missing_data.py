@@ -1,0 +1,145 @@
+"""Data that an app lacks, or will soon lack, is an error or is reported."""
+
+from contextlib import closing
+
+import pytest
+
+import flowlog as fl
+from flowlog.cli.doctor.missing_data import check_letters
+from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.losses import noted_losses
+from tests.streams.simulation import commands
+from tests.streams.simulation.test_repartition import Story, append, started
+from tests.streams.simulation.test_switches import refused
+
+DAY_MS = 86_400_000
+WEEK = {"retention.ms": str(7 * DAY_MS)}
+
+
+def lists(**options):
+    app = fl.App("a", partitions=2, **options)
+    app.table(app.topic("in", key=str, value=int), name="seen")(append).to("out")
+    return app
+
+
+def counts(t, step):
+    [task] = t._worker.running().values()
+    return task.pipeline.counts.steps[step]
+
+
+@pytest.mark.parametrize("remedy", ["reset", "accept"])
+def test_a_table_is_not_restored_from_a_changelog_that_has_lost_records(remedy):
+    with started(lists()) as story:
+        story.deploy(lists())  # on new disks
+        story.cluster.log("a-seen-changelog", 0).start_offset = 1
+        with refused("INPUT_MISSING", "table seen lacks the rows"):
+            story.settle()
+        story.close()
+        if remedy == "reset":
+            story.deploy(lists())
+            story.run(commands.reset(story.app))
+            story.check(2)
+        else:
+            story.deploy(lists(accept_missing_input=["a-seen-changelog"]))
+            story.settle()
+
+
+def test_no_standby_is_made_from_such_a_changelog():
+    with closing(Story(lists())) as story:
+        simulation = story.simulation
+        simulation._keeps_standbys = True
+        story.send(2)
+        story.settle()
+        simulation.deploy(lists())  # on the same disks
+        story.cluster.log("a-seen-changelog", 0).start_offset = 1
+        story.settle()
+        simulation.run_for(10)
+        kept = [part.number for one in simulation.sessions() for part in one.standbys.offsets()]
+        assert kept == [1]
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_lost"),
+    [
+        (WEEK, True),
+        ({"retention.ms": "-1"}, False),
+        (WEEK | {"cleanup.policy": "compact"}, False),
+        (WEEK | {"message.timestamp.type": "LogAppendTime"}, False),
+    ],
+)
+def test_results_that_retention_would_delete_at_once_are_reported(settings, is_lost, caplog):
+    app, before = fl.App("a", partitions=1), noted_losses()
+    app.topic("in", value=int).to(app.topic("out", value=int, config=settings))
+    with closing(Story(app)) as story:
+        for days in 0, 6, 8, 9:
+            story.send(1, time_ms=story.cluster.clock.now_ms() - days * DAY_MS)
+            story.settle()
+            assert (noted_losses() - before)["results"] == (is_lost and days > 7)
+    assert ("flowlog topics alter out -s retention.ms=-1" in caplog.text) == is_lost
+
+
+def test_input_that_was_deleted_while_the_app_was_down_counts_as_a_loss():
+    with started(lists()) as story:
+        story.stop()
+        for _ in range(5):
+            story.send(2)
+        admin, before = story.simulation.admin, noted_losses()
+        story.cluster.trims = True
+        admin.delete_records(admin.end_offsets(admin.partitions(["in"])))
+        story.send(2)
+        story.settle()
+    assert set(noted_losses() - before) == {"input"}
+
+
+def test_the_doctor_warns_of_open_letters_before_they_expire():
+    app = fl.App("a", partitions=1, on_error=fl.dlq())
+    app.topic("in", value=int).filter(lambda number: 1 / number).to("out")
+    with closing(Story(app)) as story:
+        story.send(1)
+        story.settle()
+        story.stop()
+        admin, story.cluster.settings["a-dlq"] = story.simulation.admin, WEEK
+        [letter], clock = story.cluster.read("a-dlq"), story.cluster.clock
+        clock.now_s += (letter.timestamp()[1] + 3 * DAY_MS - clock.now_ms()) / 1000
+        assert not list(check_letters(admin, "a", None))
+        clock.now_s += 86_400
+        [found] = check_letters(admin, "a", None)
+        assert found.message.startswith("1 open dead letter in a-dlq will expire, the first in")
+        store = AppLetters(admin, "a", None)
+        store.ask(store.read(), "dropped")
+        assert not list(check_letters(admin, "a", None))
+
+
+@pytest.mark.parametrize("how", ["inner", "left"])
+@pytest.mark.parametrize("kind", ["table", "global", "history"])
+def test_an_inner_join_counts_the_records_without_a_row(kind, how):
+    app = fl.App("a")
+    rates = (app.global_table if kind == "global" else app.table)("rates", value=int)
+    options = {"history": {"history": "1d"}, "global": {"on": str}}.get(kind, {})
+
+    @app.join(app.topic("in", value=int), rates, how=how, to="out", **options)
+    def priced(amount: int, rate: int | None) -> int:
+        return amount
+
+    with app.test(partitions=1) as t:
+        t.send("rates", 2, key="1")
+        for amount in 2, 1, 2:
+            t.send("in", amount, key=str(amount))
+        expected = (1, 2) if how == "inner" else (3, 0)
+        assert (len(t.read("out")), counts(t, "priced").unmatched) == expected
+
+
+def test_a_delete_that_a_filter_keeps_from_a_topic_is_counted_and_logged(caplog):
+    app = fl.App("a")
+
+    @app.stream(app.table("in", value=int))
+    def copy(number: int | None) -> int | type[fl.Tombstone]:
+        return fl.Tombstone if number is None else number
+
+    copy.filter(bool, name="positive").to("out")
+    with app.test(partitions=1) as t:
+        t.send("in", 1, key="k")
+        assert not caplog.messages
+        t.send("in", None, key="k")
+        assert (counts(t, "copy").dropped, counts(t, "positive").dropped) == (0, 1)
+    assert "positive skips deletes, so out does not get them" in caplog.text
