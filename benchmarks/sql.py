@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -50,6 +48,13 @@ duckdb.execute("set enable_progress_bar = false")
 for channel, total in duckdb.sql(sys.argv[1]).fetchall():
     print(json.dumps({"channel": channel, "total": total}))
 """
+_MEASURE: Final = """
+import os, sys, time
+started_s = time.perf_counter()
+_, status, used = os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)
+print([status, time.perf_counter() - started_s, used.ru_utime + used.ru_stime, used.ru_maxrss])
+"""
+"""A child's peak memory starts at its parent's, so a small process starts it."""
 _PROTO: Final = """syntax = "proto3";
 message Bid {
   int64 auction = 1; int64 bidder = 2; int64 price = 3; string channel = 4;
@@ -65,16 +70,13 @@ _TOPICS: Final = {
 
 def run_query(arguments: Sequence[str], count: int, expected: Counter[Any]) -> Drained:
     """Run Python with these arguments. Raises WrongAnswersError."""
-    started_s = time.perf_counter()
-    with subprocess.Popen([sys.executable, *arguments], stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        found = list(map(json.loads, process.stdout))
-        _, status, used = os.wait4(process.pid, 0)
-    seconds = time.perf_counter() - started_s
+    command = [sys.executable, "-c", _MEASURE, sys.executable, *arguments]
+    output = subprocess.check_output(command).splitlines()
+    *found, (status, seconds, cpu_s, peak) = map(json.loads, output)
     if status or Counter((row["channel"], row["total"]) for row in found) != expected:
         raise WrongAnswersError(f"{arguments} ended with {status} and {len(found)} rows")
-    peak_mb = used.ru_maxrss * (1 if sys.platform == "darwin" else 1024) / 1e6
-    return Drained(count, seconds, used.ru_utime + used.ru_stime, peak_mb)
+    peak_mb = peak * (1 if sys.platform == "darwin" else 1024) / 1e6
+    return Drained(count, seconds, cpu_s, peak_mb)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -89,9 +89,14 @@ class Layout:
             self._add_field(key)
         self.settle()
 
-    @property
-    def has_defaults(self) -> bool:
-        return bool(self._defaults) or self._has_unknown_defaults
+    def has_defaults(self, keys: Collection[str] | None) -> bool:
+        """Whether `fields_of` has work to do for these fields of an object, or for any."""
+        if keys is None:
+            return bool(self._defaults) or self._has_unknown_defaults
+        return any(
+            key in self._defaults or has_unknown_defaults(self._types.get(key, self._declared))
+            for key in keys
+        )
 
     def fields_of(self, value: Any) -> Fields:
         """The fields of an object. Anything else is the field `value`."""

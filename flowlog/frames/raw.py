@@ -20,7 +20,6 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.records import parts_of
 from flowlog.records.native import codec
-from flowlog.streams.stored.changelog import INPUTS_KEY
 
 from .source import Batches, Watch
 
@@ -58,6 +57,8 @@ def read_raw(
             if topic.endswith("-repartition"):
                 raw = _without_marks(raw)
             elif topic.endswith("-changelog"):  # The task's input offsets are not a row.
+                from flowlog.streams.stored.changelog import INPUTS_KEY  # slow to import
+
                 raw = raw.filter(pc.not_equal(raw["key"], INPUTS_KEY).fill_null(True))
             if len(raw):
                 yield raw

@@ -234,10 +234,8 @@ class RecordColumns:
     def _rows(self, raw: Any, plan: Plan, arrays: dict[str, Any]) -> list[Fields]:
         """It adds the record's own columns that decoding shows to `arrays`."""
         layout = self.layout
-        if self.reading.format in READS_JSON and not layout.has_defaults:
-            keys = (
-                None if plan.finds_new_fields else tuple(layout.columns[n].key for n in plan.values)
-            )
+        keys = None if plan.finds_new_fields else tuple(layout.columns[n].key for n in plan.values)
+        if self.reading.format in READS_JSON and not layout.has_defaults(keys):
             with suppress(*MISFITS, msgspec.DecodeError, RecursionError):
                 return list(map(object_decoder(keys), raw["value"].fill_null(b"{}").to_pylist()))
         values = self._decoded(raw, "value", self.reading.decode, plan, arrays)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from flowlog.base.extras import require
 
@@ -21,3 +23,17 @@ def load_libraries(
             sys.modules.setdefault(name, None)  # type: ignore[arg-type]  # an import of it fails
     for name in names:
         require(name, extra=extra, needed_by=needed_by)
+
+
+@contextmanager
+def lasting_imports() -> Iterator[None]:
+    """Keep the cycle collector away from what the block imports, also later and at the exit."""
+    if "pyarrow" in sys.modules:  # The process has other work too.
+        yield
+        return
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -215,3 +215,10 @@ def test_without_the_native_codec_the_plain_way_is_taken(monkeypatch):
     monkeypatch.setattr(native, "codec", None)
     columns = learned(raw := raw_of([b'{"a":1}']))
     assert columns.convert(raw, columns.plan(["a"], False, "fail")).to_pylist() == [{"a": 1}]
+
+
+@pytest.mark.parametrize("cell", [b'"\xff"', b"NaN", b"1e-400"])
+def test_an_odd_value_in_an_unused_field_does_not_fail_a_scan(cell):
+    declared = make_dataclass("Row", [("n", int), ("x", str, field(default="x"))])
+    columns = learned(raw := raw_of([b'{"n":1,"x":%s}' % cell]), "json", declared)
+    assert columns.convert(raw, columns.plan(["n"], False, "fail")).to_pylist() == [{"n": 1}]

@@ -15,7 +15,7 @@ from flowlog.base.text_values import parse_duration, parse_size, plural
 from flowlog.cli import options
 from flowlog.cli.commands import Command
 from flowlog.cli.consume import sigterm_as_ctrl_c
-from flowlog.sql.loading import load_libraries
+from flowlog.sql.loading import lasting_imports, load_libraries
 
 if TYPE_CHECKING:
     from flowlog.sql.catalog import Decoding
@@ -116,13 +116,14 @@ def command(
         raise click.UsageError("--follow never completes a file or a JSON list; use -o jsonl")
     if (memory_bytes := parse_size(given["memory"])) < _MEMORY_MIN_BYTES:
         raise click.UsageError("--memory must be at least 32MiB")
-    load_libraries("flowlog sql")
-    if opens_shell:
-        require("prompt_toolkit", extra="duckdb", needed_by="the shell of flowlog sql")
-    from flowlog.cli.row_files import is_rewritable, output_file
-    from flowlog.sql.session import Session
+    with lasting_imports():
+        load_libraries("flowlog sql")
+        if opens_shell:
+            require("prompt_toolkit", extra="duckdb", needed_by="the shell of flowlog sql")
+        from flowlog.cli.row_files import is_rewritable, output_file
+        from flowlog.sql.session import Session
 
-    from .printing import Printer
+        from .printing import Printer
 
     decoding = _decoding(given)
     with ExitStack() as stack:

@@ -124,7 +124,13 @@ static PyObject *columns_take(PyObject *object, PyObject *Py_UNUSED(_)) {
         "header_count", number_count(&taken.header_names.ends),
         "header_names", triple_of, &taken.header_names,
         "header_values", triple_of, &taken.header_values);
-    free_buffers(&taken);
+    if (((Columns *)object)->buffers.header_ends.capacity) { /* A finalizer has added records. */
+        free_buffers(&taken);
+    } else { /* The next records reuse the memory. */
+        free_buffers(&((Columns *)object)->buffers);
+        rewind_buffers(&taken, &(Buffers){0});
+        ((Columns *)object)->buffers = taken;
+    }
     return result;
 }
 
