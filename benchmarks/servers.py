@@ -227,11 +227,16 @@ def cpu_seconds(*pids: int) -> float:
     return sum(map(_cpu_seconds, pids))
 
 
-def _cpu_seconds(pid: int) -> float:
+def thread_cpu_seconds(*threads: int) -> float:
+    """The same for single threads, by their ids."""
+    return sum(_cpu_seconds(f"{thread}/task/{thread}") for thread in threads)
+
+
+def _cpu_seconds(pid: int | str) -> float:
     return sum(map(int, _stat(pid)[11:13])) / _TICKS_PER_S
 
 
-def _stat(pid: int) -> list[str]:
+def _stat(pid: int | str) -> list[str]:
     """The fields of /proc/PID/stat from the state on; none if there is no such file."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

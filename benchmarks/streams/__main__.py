@@ -50,7 +50,8 @@ class Benchmark:
                 self._warm_up(row)
         for number in range(self._options.rounds):
             for row in rows if number % 2 else reversed(rows):
-                if row not in self.failed:
+                is_skipped = self._options.skip_slower and row.is_far_behind(rows)
+                if row not in self.failed and not is_skipped:
                     with self._noting_failure(row):
                         row.rounds.append(self._run(job, f"round {number + 1}", row.framework))
         self._add_notes(job, [row for row in rows if row.rounds])
@@ -88,7 +89,8 @@ class Benchmark:
         print(
             f"  {job}, {stage}, {label(framework)}: {report.number(done.rate)} a second, "
             f"{done.cpu_us:.2f} µs, {done.peak_mb or 0:.0f} MB, "
-            f"{report.number(done.count)} in {done.seconds:.1f} s",
+            f"{report.number(done.count)} in {done.seconds:.1f} s"
+            + (f", {done.compiler_cpu_s:.1f} s compiling" if done.compiler_cpu_s else ""),
             flush=True,
         )
         return done
@@ -96,12 +98,16 @@ class Benchmark:
     def _input(self, job: str, framework: Framework) -> Input:
         count = self._options.events or JOBS[job].event_count
         is_slow = isinstance(framework, Peer) and job in framework.slow_jobs
-        return self._inputs.of(job, count // 4 if is_slow else count)
+        return self._inputs.of(job, count // 2 if is_slow else count)
 
     def _add_notes(self, job: str, rows: Sequence[Row]) -> None:
         bare_us = 0.0
         for row in rows:
             if isinstance(row.framework, Peer):
+                if shares := [
+                    one.compiler_cpu_s / one.cpu_s for one in row.rounds if one.compiler_cpu_s
+                ]:
+                    row.notes.append(f"{median(shares):.0%} of CPU compiling")
                 if len(row.rounds) > 1 and not has_settled(row.rates):
                     row.notes.append("still rising")
             elif job in FUNCTIONS:
@@ -163,6 +169,11 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--threads", default="2,1", help="the thread counts that each peer tries")
     parser.add_argument("--warm-ups", type=int, default=6, help="the most for each peer and job")
+    parser.add_argument(
+        "--skip-slower",
+        action="store_true",
+        help="no more rounds for a peer that is far behind the other, and likewise for flowlog",
+    )
     parser.add_argument("--peer-state", choices=("heap", "rocksdb"), help="in place of its default")
     parser.add_argument("--save", type=Path, metavar="FILE", help="gets the table after each job")
     parser.add_argument("--baseline", type=Path, help="a checkout of another version to compare")

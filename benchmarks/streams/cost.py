@@ -57,9 +57,10 @@ class Profiled:
 
     def _print_functions(self) -> None:
         samples: Counter[str] = Counter()
-        for line in self._path.read_text().splitlines():
+        for line in self._path.read_text(errors="replace").splitlines():
             stack, _, count = line.rpartition(" ")
-            samples[stack.rpartition(";")[2].rpartition(":")[0] + ")"] += int(count)
+            if count.isdecimal():  # Sampling without a pause garbles a name now and then.
+                samples[stack.rpartition(";")[2].rpartition(":")[0] + ")"] += int(count)
         for function, own in samples.most_common(20):
             print(f"  {own / samples.total():6.1%} {function}")
 

@@ -22,7 +22,7 @@ from benchmarks.streams.topics import (
     delete_topics,
     wait_coordinator,
 )
-from benchmarks.streams.usage import Usage
+from benchmarks.streams.usage import Usage, compiler_usage
 
 _IDLE_S = 0.3
 _IDLE_CORES = 0.3
@@ -42,6 +42,8 @@ class Drained:
     cpu_s: float
     peak_mb: float | None
     server_cpu_s: float | None = None
+    compiler_cpu_s: float = 0.0
+    """The part of `cpu_s` that a JVM spent compiling."""
 
     @property
     def rate(self) -> float:
@@ -78,6 +80,7 @@ def drain(
         framework.running(job, bootstrap, source.topic, target, name) as programs,
         Usage([program.pid for program in programs]) as used,
         Usage([server_pid] if server_pid else []) as served,
+        compiler_usage(programs[0].pid) as compiled,
     ):
         wait_committed(programs[0], bootstrap, name, source.topic, source.total, deadline_s)
         # Work goes on behind a repartition topic, and a check would take CPU time from it.
@@ -87,8 +90,10 @@ def drain(
     delete_topics(bootstrap, name)
     last_s = output.appended_s
     server_s = served.cpu_s(first_s, last_s) if server_pid else None
-    cpu_s = used.cpu_s(first_s, last_s)
-    return Drained(source.count, last_s - first_s, cpu_s, used.peak_mb or None, server_s)
+    cpu_s, compiler_s = used.cpu_s(first_s, last_s), compiled.cpu_s(first_s, last_s)
+    return Drained(
+        source.count, last_s - first_s, cpu_s, used.peak_mb or None, server_s, compiler_s
+    )
 
 
 def wait_committed(

@@ -109,7 +109,7 @@ class Jvm:
 class Peer:
     """A framework on the JVM. `state` is "heap" or "rocksdb".
 
-    In its `slow_jobs` it gets a quarter of the events, so that a run ends within seconds.
+    In its `slow_jobs` it gets half of the events, so that a run ends within seconds.
     """
 
     name: str
@@ -167,7 +167,7 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
     "kafka-streams": Peer(
         "Kafka Streams",
         Jvm("kafka_streams", "4.3.0"),
-        slow_jobs=("q5", "q11", "q4"),
+        slow_jobs=("q5", "q7", "q11", "q17", "q4", "frames"),
         updates_windows=True,
     ),
     "flink": Peer("Flink SQL", Jvm("flink", "2.2.0"), state="heap"),

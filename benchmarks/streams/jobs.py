@@ -32,7 +32,6 @@ JOBS: Final = {
         "map (q1)",
         "select auction, bidder, price * 908 // 1000 as price, date_time, extra from bids",
         "events",
-        event_count=2_000_000,
     ),
     "q2": Job(
         "filter (q2)",
@@ -67,6 +66,7 @@ JOBS: Final = {
         ) group by bidder, visit""",
         "windows",
         window_bytes=16,
+        event_count=500_000,
     ),
     "q17": Job(
         "aggregates per key and day (q17)",
@@ -76,7 +76,6 @@ JOBS: Final = {
         from bids group by all""",
         "updates",
         window_bytes=8,
-        event_count=2_000_000,
     ),
     "q4": Job(
         "join of streams, regrouped (q4)",
@@ -85,6 +84,7 @@ JOBS: Final = {
             where bids.date_time between auctions.date_time and expires group by all
         ) group by category""",
         "updates",
+        event_count=500_000,
     ),
     "fold": Job(
         "a fold of your own",
@@ -93,13 +93,11 @@ JOBS: Final = {
             count(*) filter (price >= 1000000) as high
         from bids group by all""",
         "updates",
-        event_count=2_000_000,
     ),
     "frames": Job(
         "filter, group and sum on frames",
         "select channel as id, sum(price)::bigint as total from bids where price >= 1000 group by all",
         "updates",
-        event_count=2_000_000,
     ),
     LARGE: Job(
         "a table ten times the cache",

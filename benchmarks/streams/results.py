@@ -37,6 +37,11 @@ class Row:
     def rates(self) -> list[float]:
         return [done.rate for done in self.rounds]
 
+    def is_far_behind(self, rows: Sequence[Row]) -> bool:
+        """Whether a row of the same side, flowlog or the peers, is 1.3 times as fast so far."""
+        side = [row for row in rows if type(row.framework) is type(self.framework) and row.rounds]
+        return bool(self.rounds) and any(median(row.rates) > 1.3 * max(self.rates) for row in side)
+
 
 def label(framework: Framework) -> str:
     """A framework's name, with a peer's settings."""

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Final, Self
 
 import numpy as np
 
-from benchmarks.servers import cpu_seconds, resident_mb
+from benchmarks.servers import cpu_seconds, resident_mb, thread_cpu_seconds
 
-SAMPLE_EVERY_S: Final = 0.05
+_SAMPLE_EVERY_S: Final = 0.05
 
 
 class Usage:
     """Samples in a thread during a `with` block. Times are seconds since 1970."""
 
-    def __init__(self, pids: Sequence[int]) -> None:
-        self._pids = pids
+    def __init__(self, pids: Sequence[int], cpu_of: Callable[..., float] = cpu_seconds) -> None:
+        self._pids, self._cpu_of = pids, cpu_of
         self._samples: list[tuple[float, float]] = []
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._watch)
@@ -41,9 +43,19 @@ class Usage:
         return float(after - before)
 
     def _watch(self) -> None:
-        while not self._stop.wait(SAMPLE_EVERY_S):
+        while not self._stop.wait(_SAMPLE_EVERY_S):
             self._sample()
 
     def _sample(self) -> None:
-        self._samples.append((time.time(), cpu_seconds(*self._pids)))
+        self._samples.append((time.time(), self._cpu_of(*self._pids)))
         self.peak_mb = max(self.peak_mb, resident_mb(*self._pids) or 0.0)
+
+
+def compiler_usage(pid: int) -> Usage:
+    """The usage of a JVM's just-in-time compilers, which is low once the JVM is warm."""
+    threads = []
+    for thread in Path(f"/proc/{pid}/task").glob("*"):
+        with suppress(OSError):  # The thread has ended.
+            if "CompilerThre" in (thread / "comm").read_text():
+                threads.append(int(thread.name))
+    return Usage(threads, thread_cpu_seconds)

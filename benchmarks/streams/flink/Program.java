@@ -48,8 +48,13 @@ public final class Program {
         settings.put("state.backend.type", run.onHeap() ? "hashmap" : "rocksdb");
         settings.put("state.backend.rocksdb.use-bloom-filter", "true");
         settings.put("state.backend.rocksdb.timer-service.factory", "HEAP");
-        settings.put("taskmanager.memory.managed.size",
-            run.hasSmallCache() ? Run.SMALL_CACHE_BYTES + " b" : "512 mb");
+        settings.put("taskmanager.memory.managed.size", "512 mb");
+        if (run.hasSmallCache()) {
+            String half = Run.SMALL_CACHE_BYTES / 2 / run.threads() + " b";
+            settings.put("state.backend.rocksdb.memory.managed", "false");
+            settings.put("state.backend.rocksdb.block.cache-size", half);
+            settings.put("state.backend.rocksdb.writebuffer.size", half);
+        }
         settings.put("pipeline.object-reuse", "true");
         settings.put("table.local-time-zone", "UTC");
         // The keys of `large` never repeat within a mini-batch.
