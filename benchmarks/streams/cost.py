@@ -57,9 +57,10 @@ class Profiled:
 
     def _print_functions(self) -> None:
         samples: Counter[str] = Counter()
-        for line in self._path.read_text().splitlines():
+        for line in self._path.read_text(errors="replace").splitlines():
             stack, _, count = line.rpartition(" ")
-            samples[stack.rpartition(";")[2].rpartition(":")[0] + ")"] += int(count)
+            if count.isdecimal():  # Sampling without a pause garbles a name now and then.
+                samples[stack.rpartition(";")[2].rpartition(":")[0] + ")"] += int(count)
         for function, own in samples.most_common(20):
             print(f"  {own / samples.total():6.1%} {function}")
 
@@ -100,7 +101,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     other.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
     other.add_argument("--metrics", action="store_true")
     other.add_argument("--profile", type=Path, metavar="FILE", help="for the collapsed stacks")
-    parser.add_argument("--events", type=int, default=500_000)
+    parser.add_argument("--events", default="500000", help="one count, or several with commas")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--jobs", default=",".join(QUERIES))
     options = parser.parse_args(arguments)
@@ -110,8 +111,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         bootstrap = f"127.0.0.1:{server.port}"
         inputs = Inputs(bootstrap)
         for job in options.jobs.split(",") * options.rounds:
-            source = inputs.of(job, options.events)
-            print(f"{job}: {costs(job, bootstrap, source, frameworks)}", flush=True)
+            for count in map(int, options.events.split(",")):
+                used = costs(job, bootstrap, inputs.of(job, count), frameworks)
+                print(f"{job}, {count:,} events: {used}", flush=True)
     finally:
         server.discard()
     return 0
