@@ -65,6 +65,9 @@ def weigh_messages(messages: Sequence[Any], /) -> int | None:
 def murmur2(key: bytes, /) -> int:
     """The unsigned hash of Kafka's default partitioner."""
 
+def keys_and_values(messages: object, /) -> tuple[list[Any], list[Any]] | None:
+    """Those of a list of `Message`s; None for anything else."""
+
 def running_max(times: Iterable[int], clock_ms: int, /) -> tuple[list[int], int]:
     """For each time the highest so far, at least `clock_ms`; and the lowest time.
 

@@ -51,6 +51,9 @@ def natively_read(batch: bytes, first_offset: int = 0) -> list[Record]:
     except ValueError:
         assert found == ["earlier"]
         raise
+    assert codec.keys_and_values([*found[1:], None]) is None
+    pairs = zip(*codec.keys_and_values(found[1:]), strict=True)
+    assert list(pairs) == [(one.key(), one.value()) for one in found[1:]]
     for one in found[1:]:
         stamp, value = one.timestamp()[1].to_bytes(8, signed=True), one.value()
         assert one.stamped_value() == (None if value is None else stamp + value)

@@ -121,6 +121,22 @@ static PyObject *pair_of(PyObject *first, PyObject *second) {
     return pair;
 }
 
+PyObject *keys_and_values(PyObject *Py_UNUSED(module), PyObject *messages) {
+    if (!PyList_CheckExact(messages)) return Py_NewRef(Py_None);
+    Py_ssize_t size = PyList_Size(messages);
+    PyObject *keys = PyList_New(size), *values = PyList_New(size), *both = pair_of(keys, values);
+    for (Py_ssize_t at = 0; both && at < size; at++) {
+        PyObject *object = PyList_GetItem(messages, at);
+        if (object == NULL || Py_TYPE(object) != message_type) {
+            Py_DECREF(both);
+            return object ? Py_NewRef(Py_None) : NULL;
+        }
+        PyList_SetItem(keys, at, Py_NewRef(((Message *)object)->key));
+        PyList_SetItem(values, at, Py_NewRef(((Message *)object)->value));
+    }
+    return both;
+}
+
 GETTER(timestamp, pair_of(PyLong_FromLong(self->timestamp_type), PyLong_FromLongLong(self->timestamp_ms)))
 
 static PyObject *get_headers(PyObject *object, PyObject *Py_UNUSED(_)) {

@@ -65,6 +65,7 @@ static PyMethodDef functions[] = {
     {"read_messages", read_messages, METH_VARARGS, NULL},
     {"weigh_messages", weigh_messages, METH_O, NULL},
     {"murmur2", hash_key, METH_O, NULL},
+    {"keys_and_values", keys_and_values, METH_O, NULL},
     {"running_max", running_max, METH_VARARGS, NULL},
     {"group_rows", group_rows, METH_VARARGS, NULL},
     {"check_records", check_records, METH_VARARGS, NULL},

@@ -55,6 +55,7 @@ extern PyType_Spec message_spec, batcher_spec, columns_spec;
 PyObject *read_values(PyObject *module, PyObject *args);
 PyObject *list_cells(PyObject *module, PyObject *args);
 PyObject *read_messages(PyObject *module, PyObject *args);
+PyObject *keys_and_values(PyObject *module, PyObject *messages);
 PyObject *running_max(PyObject *module, PyObject *args);
 PyObject *group_rows(PyObject *module, PyObject *args);
 PyObject *weigh_messages(PyObject *module, PyObject *messages);

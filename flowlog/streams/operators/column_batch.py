@@ -74,7 +74,7 @@ class ColumnBatch:
             size_ms, every_ms = window.size_ms, window.every_ms
             grid = gcd(size_ms, every_ms), size_ms, every_ms, window.wait_ms
         groups, rest = codec.group_rows(self.keys, self.times, self.clocks, grid, columns)
-        return groups, rest
+        return list(groups), rest
 
     def places_of(self, window: WindowKind | None, some: Sequence[Group]) -> list[int]:
         """The indexes of the records in some of its groups."""

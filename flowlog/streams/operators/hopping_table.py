@@ -102,9 +102,9 @@ class HoppingTable(WindowTable):
     def _merge_into(self, start_ms: int, parts: Sequence[Entry]) -> None:
         merge, init, dirty = self._fold.merge, self._fold.init, self._dirty
         assert merge is not None, self._fold.name
-        entries = self._entries_of(start_ms)
+        entries = self._with_keys(start_ms, [part.key for part in parts])
         for part in parts:
-            entry = entries.get(part.key) or self._load(entries, part.key, start_ms)
+            entry = entries[part.key]
             entry.value = merge(init() if entry.value is UNSET else entry.value, part.value)
             if part.timestamp_ms > entry.timestamp_ms:
                 entry.timestamp_ms = part.timestamp_ms

@@ -6,6 +6,7 @@ windows are dictionaries by start; they are checked for closing once per batch.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from math import gcd
 from typing import Any
@@ -140,11 +141,11 @@ class WindowTable(WindowedFold):
                 dirty.append(entry)
 
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
-        windows = {ms: self._entries_of(ms) for ms in {group[1] for group in groups}}
-        entries = [
-            windows[group[1]].get(group[0]) or self._load(windows[group[1]], group[0], group[1])
-            for group in groups
-        ]
+        keys = defaultdict(list)
+        for group in groups:
+            keys[group[1]].append(group[0])
+        windows = {start_ms: self._with_keys(start_ms, some) for start_ms, some in keys.items()}
+        entries = [windows[group[1]][group[0]] for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
     def _process_hops(self, rows: Iterable[Row]) -> None:
@@ -352,6 +353,20 @@ class WindowTable(WindowedFold):
             self._open.add(start_ms)
             if start_ms not in self._stored_starts:
                 self._complete.add(start_ms)
+        return entries
+
+    def _with_keys(self, start_ms: int, keys: Iterable[bytes]) -> dict[bytes, Entry]:
+        """Like `_entries_of`, with an entry for each of these keys. It asks the store only once."""
+        entries = self._entries_of(start_ms)
+        new = {key: Entry(key, UNSET, -1, start_ms) for key in keys if key not in entries}
+        if new and start_ms not in self._complete:
+            start = pack_start(start_ms)
+            found = self._store.get_many([start + key for key in new])
+            for entry, stored in zip(new.values(), found, strict=True):
+                if stored is not None:
+                    entry.timestamp_ms, encoded = unpack_value(stored)
+                    entry.value = self._serde.decode(encoded)
+        entries.update(new)
         return entries
 
     def _entry(self, key: bytes, start_ms: int) -> Entry:

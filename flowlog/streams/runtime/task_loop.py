@@ -82,7 +82,9 @@ class TaskLoop:
         wanted = [stage.node.poll_records for stage in stages]
         topology = links.topics.topology
         wanted += [
-            COLUMN_POLL_RECORDS for part in topology.sub_topologies if plan_batches(topology, part)
+            COLUMN_POLL_RECORDS
+            for part in topology.sub_topologies
+            if (plan := plan_batches(topology, part)) and plan.folds_input
         ]
         self._poll_records = max([JOIN_POLL_RECORDS if has_joins else POLL_RECORDS, *wanted])
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]

@@ -67,6 +67,11 @@ class BatchPlan:
     time: ColumnFunction | None = None
     read: ReadFields | None = None
 
+    @property
+    def folds_input(self) -> bool:
+        """Whether a table takes an external topic directly. Only then do large polls pay off."""
+        return not self.source.is_repartition and any(step.node.folds for step in self.steps)
+
 
 class _NeedsRecordsError(Exception):
     """A step, a function or a type needs the records one by one."""

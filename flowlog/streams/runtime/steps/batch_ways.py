@@ -106,7 +106,8 @@ class FrameWay(BatchWay):
         """Also its latest time. It raises if any record is unusual."""
         from flowlog.streams.frames.columns import bounds_of
 
-        if not all(encoded := [message.value() for message in messages]):
+        keys, encoded = _keys_and_values(messages)
+        if not all(encoded):
             raise ValueError("a value is missing or empty")
         arrays, times = self._arrays_of(step, encoded)
         if times is None:
@@ -115,7 +116,6 @@ class FrameWay(BatchWay):
             raise ValueError("a time is missing")
         earliest_ms, latest_ms = bounds_of(times)
         self._check_times(earliest_ms, latest_ms)
-        keys = [message.key() for message in messages]
         return step.inputs.of_arrays(arrays, keys, times, messages, encoded), latest_ms
 
     def _arrays_of(self, step: FrameStep, encoded: list[Any]) -> tuple[dict[str, Any], Any]:
@@ -144,7 +144,7 @@ class ColumnWay(BatchWay):
         if len(messages) < COLUMN_ROWS_MIN:
             self._usual(messages)
             return
-        keys, values = [one.key() for one in messages], [one.value() for one in messages]
+        keys, values = _keys_and_values(messages)
         done = 0
         for piece in self._pieces(keys, values):
             if piece.start:
@@ -260,6 +260,11 @@ class ColumnWay(BatchWay):
             return batch
         kept = batch.only(sorted({*rest, *(at for one in groups for at in fold.decisive(one))}))
         return kept if max(map(len, kept.values)) <= SAFE_BYTES else batch
+
+
+def _keys_and_values(messages: Sequence[Any]) -> tuple[list[Any], list[Any]]:
+    found = codec and codec.keys_and_values(messages)
+    return found or ([one.key() for one in messages], [one.value() for one in messages])
 
 
 def _encoded(node: Node, keys: list[Any]) -> list[bytes]:
