@@ -11,7 +11,7 @@ from typing import Any, Final
 from flowlog.streams.serdes.serde import Serde
 
 from .nodes import GlobalTableNode, JoinInputNode, Node, SinkNode, StoreNode
-from .segment import STEP_NAMES, InputNames, Run, Segment, filename_of
+from .segment import STEP_NAMES, InputNames, Segment, filename_of
 from .topics import Topic
 
 _ALWAYS: Final = (
@@ -213,7 +213,7 @@ class CodeWriter:
         return Segment(
             name=self._name,
             source=source,
-            make=_compile(source, self._name, step_lines),
+            make=_Make(source, self._name, tuple(map(_shown_name, step_lines))),
             parameters=parameters,
             constants=self._constants,
             functions=self._functions,
@@ -239,8 +239,17 @@ def _shown_name(step: Node | None) -> str | None:
     return None if step is None else step.name
 
 
-def _compile(source: str, name: str, step_lines: Sequence[Node | None]) -> Any:
-    namespace: dict[str, Any] = {STEP_NAMES: tuple(map(_shown_name, step_lines))}
-    exec(compile(source, filename_of(name), "exec"), namespace)
-    make: Run = namespace["make"]
-    return make
+class _Make:
+    """The compiled `make`. It is pickled as its source: cloudpickle would drop the file name, by
+    which a failure finds its step."""
+
+    def __init__(self, source: str, name: str, step_names: Sequence[str | None]) -> None:
+        self._arguments = source, name, step_names
+        self._namespace: dict[str, Any] = {STEP_NAMES: step_names}
+        exec(compile(source, filename_of(name), "exec"), self._namespace)
+
+    def __call__(self, *arguments: Any) -> Any:
+        return self._namespace["make"](*arguments)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _Make, self._arguments

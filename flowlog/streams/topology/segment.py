@@ -116,7 +116,7 @@ class Segment:
         names, found = self.input_lines[traceback.tb_lineno - 1], traceback.tb_frame.f_locals
         if names is None or (names.yielded and found[names.yielded] is not UNSET):
             return None
-        if names is UNREAD:
+        if names == UNREAD:
             return Given(message.key(), None, message.timestamp()[1], message.headers())
         return Given(  # The code does not load a key or headers that it does not use.
             found[names.key] if names.key in found else message.key(),
