@@ -360,7 +360,9 @@ class _Generator:
             needs_records = any(part.needs_records for part in parts)
             inputs.append(GroupInput(function, _atoms(kind), proof_for(kind), bests, needs_records))
         keeps_extremes = all(part.best for _, part, _ in self._parts.values())
-        return GroupFold(update, inputs, keeps_extremes)
+        return GroupFold(
+            update, inputs, keeps_extremes and all(one.is_comparable for one in inputs)
+        )
 
     def _needs_a_value(self) -> tuple[str, ...]:
         """The columns that are None for no values, although the result class does not allow that."""

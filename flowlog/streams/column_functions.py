@@ -7,6 +7,7 @@ side effects either, so it may be called again if the batch has to be processed 
 
 from __future__ import annotations
 
+import builtins
 import dis
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -75,7 +76,7 @@ def _is_pure(function: Any) -> bool:
     code = function.__code__
     if code.co_argcount != 1 or code.co_kwonlyargcount:
         return False
-    steps, known = list(dis.get_instructions(code)), function.__builtins__ | function.__globals__
+    steps, known = list(dis.get_instructions(code)), vars(builtins) | function.__globals__
     try:
         used = [known[step.argval] for step in steps if step.opname == "LOAD_GLOBAL"]
         used += [cell.cell_contents for cell in function.__closure__ or ()]

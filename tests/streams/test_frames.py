@@ -34,7 +34,7 @@ class Click:
 @pytest.fixture(autouse=True, params=["short ways", "generated code"])
 def way(request, monkeypatch):
     if request.param == "generated code":
-        monkeypatch.setattr(pipeline, "reads_alone", lambda *_: False)
+        monkeypatch.setattr(pipeline, "plan_batches", lambda *_: None)
         monkeypatch.setattr(pipeline, "writers_of", lambda *_: [])
 
 

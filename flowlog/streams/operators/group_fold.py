@@ -35,6 +35,11 @@ class GroupInput:
     bests: tuple[Callable[[list[Any]], Any], ...]
     needs_records: bool
 
+    @property
+    def is_comparable(self) -> bool:
+        """Whether no value fails against a stored one, as a datetime without a zone may."""
+        return self.classes is not None and (len(self.classes) == 1 or self.classes <= {int, float})
+
     def column(self, batch: ColumnBatch) -> list[Any]:
         """Raises ValueError if a value needs the checks that single records get."""
         column = batch.column(self.function)
@@ -52,7 +57,7 @@ class GroupInput:
 class GroupFold:
     """It gives the same state as folding the records one by one.
 
-    keeps_extremes: the state has nothing but minimums and maximums.
+    keeps_extremes: the state has nothing but minimums and maximums, and no record can fail in it.
     """
 
     update: GroupUpdate

@@ -267,6 +267,19 @@ def test_a_rebuild_takes_only_the_new_records_of_an_erased_key(taken, by):
         assert (driver.table(table)["x"], taken["sales"]) == ({"n": 9}, 8)
 
 
+def test_each_record_that_fails_behind_a_repartition_topic_is_a_dead_letter(taken):
+    app = fl.App("app", partitions=1, on_error=fl.dlq())
+    app.table(
+        app.topic("sales", value=Sale), name="a", by=lambda _: "x", agg=fl.agg(n=fl.max("at"))
+    )
+    with app.test() as driver:
+        driver.send_raw("sales", sale())
+        with driver.backlog():
+            for _ in range(9):
+                driver.send_raw("sales", sale(at="2020-09-13T12:26:40"))
+        assert (len(driver.dead_letters()), taken["sales"]) == (9, 9)
+
+
 def test_a_time_keeps_its_zone_behind_a_repartition_topic(taken):
     app, zone = fl.App("app", partitions=1), ZoneInfo("Europe/Paris")
 
