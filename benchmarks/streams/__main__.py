@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -104,10 +105,8 @@ class Benchmark:
         bare_us = 0.0
         for row in rows:
             if isinstance(row.framework, Peer):
-                if shares := [
-                    one.compiler_cpu_s / one.cpu_s for one in row.rounds if one.compiler_cpu_s
-                ]:
-                    row.notes.append(f"{median(shares):.0%} of CPU compiling")
+                if row.compiler_share:
+                    row.notes.append(f"{row.compiler_share:.0%} of CPU compiling")
                 if len(row.rounds) > 1 and not has_settled(row.rates):
                     row.notes.append("still rising")
             elif job in FUNCTIONS:
@@ -191,4 +190,5 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Remove the data then, too.
     sys.exit(main())

@@ -17,7 +17,7 @@ from benchmarks.streams.program import Program
 
 _HERE = Path(__file__).parent
 _JVM_OPTIONS: Final = ("-XX:+UseParallelGC", "-Xmx2g", "-Xmn256m")
-_STOP_S: Final = 60.0
+_READY_S: Final = 60.0
 
 
 class MissingToolError(Exception):
@@ -124,13 +124,18 @@ class Peer:
         program = self.jvm.program()
         with TemporaryDirectory(prefix="flowlog-bench-") as folder:
             try:
+                _wait_ready(program)
                 program.send(*arguments, folder, str(self.thread_count), self.state)
                 yield [program]
                 program.send("stop")
-                program.wait_until(lambda: program.report("stopped") is not None, "stop", _STOP_S)
+                _wait_ready(program)
             except BaseException:
                 self.jvm.close()
                 raise
+
+
+def _wait_ready(jvm: Program) -> None:
+    jvm.wait_until(lambda: jvm.report("ready") is not None, "become ready", _READY_S)
 
 
 def python_with(packages: Sequence[str]) -> Path:

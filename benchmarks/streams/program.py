@@ -24,7 +24,7 @@ class Program:
     """Runs a command; `with` ends it.
 
     A program reports in lines of a word and numbers: `first SECONDS` (since 1970),
-    `restored SECONDS` (that it took). A JVM also reports `stopped` after each job,
+    `restored SECONDS` (that it took). A JVM also reports `ready` before each job,
     and Flink `ended` at the end of its input.
     """
 
@@ -98,5 +98,5 @@ class Program:
         assert self._process.stdout is not None
         for line in self._process.stdout:
             word, *numbers = line.split() or [""]
-            if word in ("first", "restored", "migrated", "ended", "stopped"):
+            if word in ("first", "restored", "migrated", "ended", "ready"):
                 self._reports[word] = [float(number) for number in numbers]

@@ -17,6 +17,7 @@ _HEAD = (
     "events/s",
     "rounds",
     "times the faster peer",
+    "if it did not compile",
     "CPU, µs an event",
     "broker's CPU",
     "memory",
@@ -36,6 +37,11 @@ class Row:
     @property
     def rates(self) -> list[float]:
         return [done.rate for done in self.rounds]
+
+    @property
+    def compiler_share(self) -> float:
+        """The part of the CPU time that a JVM spent compiling."""
+        return median(one.compiler_cpu_s / one.cpu_s if one.cpu_s else 0.0 for one in self.rounds)
 
     def is_far_behind(self, rows: Sequence[Row]) -> bool:
         """Whether a row of the same side, flowlog or the peers, is 1.3 times as fast so far."""
@@ -57,14 +63,18 @@ def table(rows: Sequence[Row]) -> str:
 
 
 def _cells(row: Row, peers: Sequence[Row]) -> list[str]:
-    rivals = [median(peer.rates) for peer in peers if peer.job == row.job]
+    rivals, ratios = [peer for peer in peers if peer.job == row.job], ["", ""]
+    if rivals and row.rounds and row not in peers:
+        measured = max(median(peer.rates) for peer in rivals)
+        estimated = max(median(peer.rates) / (1 - peer.compiler_share) for peer in rivals)
+        ratios = [f"{median(row.rates) / rate:.2f}" for rate in (measured, estimated)]
     served = [one.server_cpu_s * 1e6 / one.count for one in row.rounds if one.server_cpu_s]
     return [
         "restore of a store, keys" if row.job == RESTORE else JOBS[row.job].title,
         label(row.framework),
         report.median_text(row.rates),
         ", ".join(map(report.number, row.rates)),
-        f"{median(row.rates) / max(rivals):.2f}" if rivals and row.rounds else "",
+        *ratios,
         report.median_text([one.cpu_us for one in row.rounds]),
         report.median_text(served),
         report.median_text([one.peak_mb for one in row.rounds if one.peak_mb], "MB"),

@@ -5,6 +5,7 @@ import java.io.InputStreamReader;
 public final class Main {
     public static void main(String[] arguments) {
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
+        System.out.println("ready");
         try {
             for (String line; (line = input.readLine()) != null;) {
                 FirstRecords.expect();
@@ -12,7 +13,7 @@ public final class Main {
                     input.readLine();
                 }
                 System.gc();
-                System.out.println("stopped");
+                System.out.println("ready");
             }
         } catch (Throwable error) {
             fail(error);
