@@ -124,6 +124,8 @@ def fuzz_dataclasses(codec, *, seed: int, rounds: int) -> int:
                 if type(expected) is tuple:
                     assert outcome(partial, data) == expected, data
                 else:
-                    assert repr(whole_value(partial(data))) == repr(plain.decode(data)), data
+                    whole, decoded = whole_value(partial(data)), plain.decode(data)
+                    assert repr(whole) == repr(decoded), data
+                    assert outcome(native.encode, whole) == outcome(plain.encode, decoded), data
                     native_count += isinstance(partial(data), StandIn)
     return native_count

@@ -20,6 +20,7 @@ enum {
     IS_UNUSED = 32,
     HAS_ONLY_FIELDS = 64,
     IS_STAND_IN = 128,
+    IS_IN_CLASS = 256,
 };
 enum { CLASS_FIELDS_MAX = 64 };
 

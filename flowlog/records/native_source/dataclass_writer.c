@@ -43,10 +43,18 @@ static bool has_only_fields(const Part *part, PyObject *object) {
     return is_fine;
 }
 
+static bool has_own_value(const Part *field, PyObject *object) {
+    PyObject *attributes = PyObject_GenericGetDict(object, NULL);
+    bool has_it = attributes && PyDict_Contains(attributes, field->name) == 1;
+    Py_XDECREF(attributes);
+    return has_it;
+}
+
 static bool write_object(const Part *part, PyObject *object, Bytes *out) {
     if (Py_TYPE(object) != part->type || !put_word(out, "{")) return false;
     for (int at = 0; at < part->field_count; at++) {
         const Part *field = &part->fields[at];
+        if (field->traits & IS_IN_CLASS && !has_own_value(field, object)) return false;
         PyObject *value = PyObject_GenericGetAttr(object, field->name);
         bool is_put = value && (at == 0 || put_word(out, ",")) &&
                       bytes_append(out, field->label, (size_t)field->label_size) && put_part(field, value, out);

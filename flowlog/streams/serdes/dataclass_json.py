@@ -14,6 +14,7 @@ import typing
 from collections.abc import Callable
 from datetime import datetime, time
 from enum import IntFlag
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -43,6 +44,8 @@ class Trait(IntFlag):
     """An object with further attributes goes to the fallback."""
     IS_STAND_IN = 128
     """The class is called with the JSON, and then the fields that are used."""
+    IS_IN_CLASS = 256
+    """See `is_in_class`. An object without its own value goes to the fallback."""
 
 
 _TRAITS: Final[dict[Any, Trait]] = {
@@ -71,6 +74,14 @@ class _Part(NamedTuple):
 def is_native(function: Callable[[Any], Any]) -> bool:
     """Whether a serde's function comes from here. Its type then has no slow code of its own."""
     return bool(codec) and type(getattr(function, "__self__", None)) is codec.DataclassJson
+
+
+def is_in_class(kind: type, name: str) -> bool:
+    """Whether a field has a value in the class, which a subclass may have changed.
+
+    If the JSON lacks such a field, msgspec does not set it in the object, and does not write it again.
+    """
+    return hasattr(kind, name) and not inspect.ismemberdescriptor(getattr(kind, name))
 
 
 def fast_decoder(value_type: Any, fallback: Decode, stand_in: Any = None) -> Decode:
@@ -114,14 +125,19 @@ def _describe(kind: Any, converter_of: Callable[[Any], Any], *, only_fields: boo
         return _Part("", traits, converter_of(kind))
     hints = typing.get_type_hints(dataclass, include_extras=True)
     fields = tuple(
-        _describe(hints[one.name], converter_of, only_fields=only_fields)._replace(
-            name=one.name, make_default=_default_maker(one)
-        )
+        _as_field(_describe(hints[one.name], converter_of, only_fields=only_fields), dataclass, one)
         for one in dataclasses.fields(dataclass)
     )
     if only_fields and dataclass.__dictoffset__:
         traits |= Trait.HAS_ONLY_FIELDS
     return _Part("", traits, None, None, dataclass, fields)
+
+
+def _as_field(part: _Part, dataclass: type, field: dataclasses.Field[Any]) -> _Part:
+    traits, make_default = part.traits, _default_maker(field)
+    if is_in_class(dataclass, field.name):
+        traits, make_default = traits | Trait.IS_IN_CLASS, partial(getattr, dataclass, field.name)
+    return part._replace(name=field.name, traits=traits, make_default=make_default)
 
 
 def _default_maker(field: dataclasses.Field[Any]) -> Any:

@@ -19,7 +19,7 @@ from msgspec import inspect as info
 from flowlog.records import native
 from flowlog.records.shapes import Column, Kind, Shape, read_columns
 
-from .dataclass_json import is_native
+from .dataclass_json import is_in_class, is_native
 from .serde import Serde
 from .typed_json import strict_form
 
@@ -66,7 +66,10 @@ class FieldReader:
         self._kinds: dict[_Place, Kind] = {}
         self._converted: dict[_Place, Any] = {}
         """The scalars that msgspec checks and converts, a list at a time."""
-        self._shape = self._shape_of(info.type_info(value_type), (), ())._replace(is_kept=True)
+        own = info.type_info(value_type)
+        self.has_attributes = isinstance(own, info.DataclassType | info.StructType)
+        """Whether each value has its fields as attributes: it is no dict, and never None."""
+        self._shape = self._shape_of(own, (), ())._replace(is_kept=True)
         if not self._places.keys() >= set(paths):
             raise TypeError("a path leads to no scalar")
 
@@ -138,7 +141,7 @@ class FieldReader:
         for at, field in enumerate(fields):
             inner = (*path, field.name)
             if any(one[: len(inner)] == inner for one in self._paths):
-                is_required = field.default is not None
+                is_required = _default_of(own.cls, field) is not None
             else:
                 is_required = field.required or field.default_factory not in (
                     msgspec.NODEFAULT,
@@ -149,6 +152,10 @@ class FieldReader:
             parts.append(shape._replace(name=field.encode_name, is_required=is_required))
         is_closed = getattr(own, "forbid_unknown_fields", False)
         return Shape.around(Kind.RECORD, parts)._replace(is_closed=is_closed)
+
+
+def _default_of(cls: type, field: info.Field) -> Any:
+    return getattr(cls, field.name) if is_in_class(cls, field.name) else field.default
 
 
 def _scalar(own: Any) -> tuple[Kind, Any]:

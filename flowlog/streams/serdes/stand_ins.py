@@ -51,7 +51,8 @@ def whole_value(value: Any) -> Any:
         return value
     whole = value._serde.decode(value._encoded)
     for name in value.__struct_fields__[1:]:  # A function may have changed a list in one.
-        object.__setattr__(whole, name, getattr(value, name))
+        if (own := getattr(value, name)) is not getattr(whole, name):  # See `is_in_class`.
+            object.__setattr__(whole, name, own)
     return whole
 
 

@@ -21,7 +21,7 @@ from flowlog.streams.column_functions import (
 )
 from flowlog.streams.serdes.field_reader import field_reader
 from flowlog.streams.serdes.serde import Converted
-from flowlog.streams.serdes.typed_json import is_dict, json_serde, may_hold_datetimes
+from flowlog.streams.serdes.typed_json import json_serde, may_hold_datetimes
 
 from .nodes import Node, OperatorNode
 from .rekeying import leads_to_state
@@ -159,9 +159,9 @@ def _reader(source: Source, names: Sequence[str]) -> ReadFields:
         serde = json_serde(serde.type)
     if serde.type in SCALARS and serde.format != "other" and set(names) <= {WHOLE}:
         return lambda values: {WHOLE: list(map(serde.decode, values))}
-    # A dict raises KeyError for a missing field, where a column has None.
-    reader = None if is_dict(serde.type) else field_reader(serde, [(name,) for name in names])
-    if reader is None:
+    # A dict, or None, raises for a missing field, where a column has None.
+    reader = field_reader(serde, [(name,) for name in names])
+    if reader is None or not reader.has_attributes:
         raise _NeedsRecordsError
 
     def read(values: list[Any]) -> Fields:

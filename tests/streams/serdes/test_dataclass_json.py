@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from random import Random
 
+import msgspec
 import pytest
 
 import flowlog as fl
@@ -13,7 +14,7 @@ from flowlog.running.shipping import pack_app, unpack_app
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.serdes import dataclass_json
 from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.serdes.stand_ins import StandIn, partial_decoder
+from flowlog.streams.serdes.stand_ins import StandIn, partial_decoder, whole_value
 from tests.records.fuzz_dataclasses import fuzz_dataclasses
 
 START_MS = 1_700_000_000_000
@@ -56,6 +57,28 @@ def test_the_code_of_a_class_runs_once_for_each_value():
 
     assert serde_for(Outer).decode(b'{"inner":{"x":1}\n}') == Outer(Numbered(0))
     assert serde_for(Checked).decode(b'{"number":10}').number == 11
+
+
+@dataclass
+class Place:
+    city: str
+    country: str = "CH"
+
+
+class FrenchPlace(Place):
+    country = "FR"
+
+
+def test_a_key_that_was_read_without_a_default_has_the_bytes_of_earlier_releases():
+    serde, data = serde_for(Place), b'{"city":"Bern"}'
+    before = msgspec.json.encode(msgspec.json.decode(data, type=Place))
+    assert serde.encode(serde.decode(data)) == before
+    assert serde.encode(whole_value(partial_decoder(serde, {"country"})(data))) == before
+
+
+def test_a_stand_in_has_the_default_that_a_subclass_sets():
+    place = partial_decoder(serde_for(FrenchPlace), {"country"})(b'{"city":"Lyon"}')
+    assert (isinstance(place, StandIn), place.country) == (True, "FR")
 
 
 def changes(bid):

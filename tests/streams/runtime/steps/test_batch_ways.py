@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from math import inf, nan
 from random import Random
-from typing import Annotated
+from typing import Annotated, TypedDict
 from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
@@ -278,6 +278,37 @@ def test_each_record_that_fails_behind_a_repartition_topic_is_a_dead_letter(take
             for _ in range(9):
                 driver.send_raw("sales", sale(at="2020-09-13T12:26:40"))
         assert (len(driver.dead_letters()), taken["sales"]) == (9, 9)
+
+
+@dataclass
+class Fee:
+    cents: int | None = None
+
+
+class FixedFee(Fee):
+    cents = 5
+
+
+class FeeDict(TypedDict):
+    cents: int
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "letter_count"),
+    [
+        (FixedFee, b"{}", 0),
+        (Annotated[Fee | None, "a fee"], b"null", 3),
+        (Annotated[FeeDict, "a fee"], b'{"cents":1}', 3),
+    ],
+)
+def test_a_column_has_only_what_the_attribute_would_give(taken, kind, value, letter_count):
+    app = fl.App("app", partitions=1, on_error=fl.dlq())
+    table = app.topic("fees", value=kind).filter(lambda fee: fee.cents != 5).count(name="a")
+    with app.test() as driver:
+        with driver.backlog():
+            for _ in range(3):
+                driver.send_raw("fees", value, key=b"x")
+        assert (driver.table(table).get("x"), len(driver.dead_letters())) == (None, letter_count)
 
 
 def test_a_time_keeps_its_zone_behind_a_repartition_topic(taken):
