@@ -11,12 +11,12 @@ import os
 import sys
 import time
 from collections.abc import Sequence
-from itertools import product
 from pathlib import Path
 
 from benchmarks import report
 from benchmarks.loads import LOADS
 from benchmarks.loads.load import FULL, QUICK, Load, Part, Size
+from benchmarks.loads.warming import warm_up
 from benchmarks.results import Results
 from benchmarks.secure import SecuredServer
 from benchmarks.servers import (
@@ -39,19 +39,25 @@ IDLE_WAIT_S = 10.0
 
 
 def measure(
-    servers: Sequence[Server], loads: Sequence[Load], size: Size, rounds: int, *, warm_up: int = 0
+    servers: Sequence[Server],
+    loads: Sequence[Load],
+    size: Size,
+    rounds: int,
+    *,
+    warm_up_s: float = 0,
 ) -> Results:
     """Start the servers, run every load on each in turn `rounds` times, stop them.
 
-    `warm_up`: how often each load runs unmeasured first; a JVM takes minutes to reach its full rate.
+    `warm_up_s`: how long Kafka may take to reach its full rate. flowlog needs no warm-up.
     """
     results = Results([server.name for server in servers])
     try:
         for name in ("first start until it answers", *["start again until it answers"] * rounds):
             for server in servers:
                 _measure_start(server, name, results)
-        for server, _, load in product(servers, range(warm_up), loads):
-            list(load.run(server, size))
+        for server in servers:
+            if warm_up_s and server.name == KafkaServer.name:
+                _warm(server, loads, size, warm_up_s)
         for number in range(rounds):
             for load in loads:
                 # The order turns round by round: neither server is always the first.
@@ -68,6 +74,14 @@ def measure(
     return results
 
 
+def _warm(server: Server, loads: Sequence[Load], size: Size, limit_s: float) -> None:
+    started = time.monotonic()
+    unsettled = warm_up(server, loads, size, limit_s=limit_s)
+    print(f"{server.name} warmed up for {time.monotonic() - started:.0f} s", flush=True)
+    for load in unsettled:
+        print(f"  not settled, raise --warm-up: {load.area}, {load.name}", flush=True)
+
+
 def _measure_start(server: Server, name: str, results: Results) -> None:
     server.stop()
     seconds = server.start()
@@ -81,7 +95,7 @@ def _measure_start(server: Server, name: str, results: Results) -> None:
 def _wait_until_idle(servers: Sequence[Server]) -> None:
     """After its turn a server may still compile code or delete files, on the next one's cores."""
     pids = [pid for server in servers for pid in server.pids]
-    deadline, step_s = time.monotonic() + IDLE_WAIT_S, 0.5
+    deadline, step_s = time.monotonic() + IDLE_WAIT_S, 0.15
     while pids and time.monotonic() < deadline:
         before_s = cpu_seconds(*pids)
         time.sleep(step_s)  # CPU use is sampled over this time; no event says "idle".
@@ -126,7 +140,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     size = QUICK if options.quick else FULL
     print(report.machine(), flush=True)
     rounds = 1 if options.quick else options.rounds
-    results = measure(servers, loads, size, rounds, warm_up=options.warm_up)
+    results = measure(
+        servers, loads, size, rounds, warm_up_s=0 if options.quick else options.warm_up
+    )
     for area, table in results.tables():
         print(f"\n### {area[0].upper()}{area[1:]}\n\n{table}")
     return 0
@@ -170,7 +186,9 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     shape.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
     shape.add_argument("--secure", action="store_true", help="one broker with TLS, SASL and ACLs")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
-    parser.add_argument("--warm-up", type=int, default=0, help="unmeasured rounds before those")
+    parser.add_argument(
+        "--warm-up", type=float, default=170, help="the most seconds for Kafka's rates to settle"
+    )
     parser.add_argument("--only", default="", help="loads whose area and name contain this")
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")
     return parser.parse_args(arguments)

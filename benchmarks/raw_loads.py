@@ -14,20 +14,29 @@ from typing import Final
 
 from benchmarks import wire
 from benchmarks.measured import Measured
+from benchmarks.values import json_values
+from flowlog.records.batch import Codec
 
 BATCHES_IN_FLIGHT: Final = 5
 """On each connection, as the Java client has by default."""
 
 
 def produce_batches(
-    ports: Sequence[int], topic: str, *, value_bytes: int, total_bytes: int, acks: int
+    ports: Sequence[int],
+    topic: str,
+    *,
+    value_bytes: int,
+    total_bytes: int,
+    acks: int,
+    codec: Codec = Codec.NONE,
+    batch_bytes: int = wire.BATCH_BYTES_MAX,
 ) -> Measured:
-    """Batches of 1 MB, round the partitions. `ports`: of each partition's leader."""
-    count = wire.records_per_batch(value_bytes)
-    batch = wire.record_batch(count, b"x" * value_bytes)
+    """Batches round the partitions; sizes are uncompressed. `ports`: of each partition's leader."""
+    count = wire.records_per_batch(value_bytes, batch_bytes)
+    batch = wire.batch_of(json_values(count, value_bytes), codec)
     requests = [wire.produce_request(topic, p, batch, acks=acks) for p in range(len(ports))]
     position = wire.produce_error_position(topic) - 4
-    turns = max(1, total_bytes // len(batch))
+    turns = max(1, total_bytes // batch_bytes)
     in_flight: Counter[socket] = Counter()
     with _connect_leaders(ports) as leaders:
         before = time.perf_counter()
@@ -42,19 +51,18 @@ def produce_batches(
         return Measured.of(turns * count, time.perf_counter() - before)
 
 
-def fetch_all(ports: Sequence[int], topic: str, *, records: int) -> Measured:
-    """Read `records` records from the beginning, 1 MB of one partition at a time."""
-    offsets = [0] * len(ports)
-    got = 0
-    with _connect_leaders(ports) as leaders:
+def fetch_repeatedly(
+    port: int, topic: str, *, records: int, max_bytes: int, seconds: float
+) -> Measured:
+    """Read the `records` records of partition 0 again and again: one pass is too short to time."""
+    offset = got = 0
+    with wire.connect(port) as sock:
         before = time.perf_counter()
-        for partition, sock in cycle(enumerate(leaders)):
-            if got >= records:
-                break
-            sock.sendall(wire.fetch_request(topic, partition, offsets[partition], max_bytes=2**20))
+        while got < records or time.perf_counter() - before < seconds:
+            sock.sendall(wire.fetch_request(topic, 0, offset, max_bytes=max_bytes))
             found = wire.fetched_records(wire.read_response(sock), topic)
             for next_offset, count in wire.whole_batches(found):
-                offsets[partition] = next_offset
+                offset = next_offset % records
                 got += count
         return Measured.of(got, time.perf_counter() - before)
 

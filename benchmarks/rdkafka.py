@@ -16,6 +16,7 @@ import confluent_kafka
 
 from benchmarks.measured import Measured
 from benchmarks.secure import client_settings
+from benchmarks.values import json_values
 
 _PRODUCER, _CONSUMER = 0, 1
 _CHUNK = 10_000
@@ -125,9 +126,8 @@ def produce(
         "queue.buffering.max.kbytes": "1000000",
     }
     handle = _Handle(_PRODUCER, port, topic, {**defaults, **(settings or {})})
-    value = b"x" * value_bytes
     chunk = (_Message * _CHUNK)()
-    for message in chunk:
+    for message, value in zip(chunk, json_values(_CHUNK, value_bytes), strict=True):
         message.payload, message.len = value, value_bytes
     before = time.perf_counter()
     try:

@@ -11,12 +11,15 @@ from __future__ import annotations
 
 import socket
 import struct
+import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import crc32c
 
 from benchmarks.secure import PASSWORD, USER, client_settings
+from flowlog.records.batch import Codec
+from flowlog.records.compression import compress_chunks
 from flowlog.security.tls import client_tls
 
 BATCH_BYTES_MAX = 1_000_000  # below the default max.message.bytes, 1,048,588
@@ -33,17 +36,24 @@ _SIZE = struct.Struct(">i")
 
 
 def record_batch(count: int, value: bytes) -> bytes:
-    """`count` records of the same value, uncompressed, without key and producer id."""
-    now_ms = int(time.time() * 1000)
-    body = _BATCH_BODY.pack(0, count - 1, now_ms, now_ms, -1, -1, -1, count)
-    body += b"".join(_record(number, value) for number in range(count))
+    """`count` records of the same value, uncompressed."""
+    return batch_of([value] * count, Codec.NONE)
+
+
+def batch_of(values: Sequence[bytes], codec: Codec) -> bytes:
+    """A record for each value, without key and producer id."""
+    now_ms, count = int(time.time() * 1000), len(values)
+    body = _BATCH_BODY.pack(codec, count - 1, now_ms, now_ms, -1, -1, -1, count)
+    records = b"".join(_record(number, value) for number, value in enumerate(values))
+    # As a stream, like the Java client's: the frame does not say how large its content is.
+    body += compress_chunks(codec, [records], max_bytes=sys.maxsize)
     length = len(body) + 9  # leader epoch, magic and CRC count too
     return _BATCH_HEAD.pack(0, length, -1, 2, crc32c.crc32c(body)) + body
 
 
-def records_per_batch(value_bytes: int) -> int:
-    """How many records of that size fill a batch of about 1 MB."""
-    return max(1, BATCH_BYTES_MAX // (value_bytes + 12))
+def records_per_batch(value_bytes: int, batch_bytes: int = BATCH_BYTES_MAX) -> int:
+    """How many records of that size fill a batch before it is compressed."""
+    return max(1, batch_bytes // (value_bytes + 12))
 
 
 def _record(offset_delta: int, value: bytes) -> bytes:

@@ -20,6 +20,7 @@ class Size:
     """
 
     batch_bytes: int
+    fetch_s: float
     singles_s: float
     latency_s: float
     topics: int
@@ -28,15 +29,17 @@ class Size:
 
 
 FULL: Final = Size(
-    batch_bytes=400_000_000,
-    singles_s=4.0,
-    latency_s=8.0,
-    topics=350,
-    records_each=100,
-    groups=20,
+    batch_bytes=200_000_000,
+    fetch_s=0.4,
+    singles_s=1.5,
+    latency_s=3.0,
+    topics=200,
+    records_each=250,
+    groups=3,
 )
 QUICK: Final = Size(
     batch_bytes=4_000_000,
+    fetch_s=0.0,
     singles_s=0.2,
     latency_s=0.3,
     topics=10,
