@@ -103,6 +103,9 @@ class Codec(enum.IntEnum):
     ZSTD = 4
 
 
+_CODECS: Final = tuple(Codec)
+
+
 def add_to_sequence(sequence: int, increment: int) -> int:
     """Add `increment` to a sequence number, wrapping to 0 after 2^31 - 1."""
     return (sequence + increment) & SEQUENCE_MAX
@@ -194,8 +197,8 @@ class RecordBatchView:
     def codec(self) -> Codec:
         """Raises CorruptBatchError for an unknown codec."""
         try:
-            return Codec(self.attributes & CODEC_MASK)
-        except ValueError:
+            return _CODECS[self.attributes & CODEC_MASK]
+        except IndexError:
             raise CorruptBatchError(f"codec {self.attributes & CODEC_MASK} is unknown") from None
 
     @property

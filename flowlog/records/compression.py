@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import mmap
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 from functools import partial
 from io import BytesIO
 from struct import Struct
@@ -197,7 +198,9 @@ def _expand_block(block: memoryview, output: bytearray | mmap.mmap) -> None:
         raise CorruptBatchError("snappy: block is shorter than it says")
 
 
-FIRST_GUESS_MIN_BYTES: Final = 64 * 1024
+SCRATCH_BYTES: Final = 4 * 1024 * 1024
+_scratches: Final[deque[memoryview]] = deque(maxlen=2)
+"""Output buffers that no thread is using. Only the pages that were written take memory."""
 GROWTH_FACTOR: Final = 4
 FLUSHED_BYTES: Final = 1024 * 1024
 """The compressor is flushed after this much input, so that the output size is known."""
@@ -290,9 +293,9 @@ def decompress(codec: Codec, data: memoryview, *, max_bytes: int) -> bytes | mem
             return _joined(decompress_gzip_chunks(data, max_bytes=max_bytes))
         case Codec.LZ4:
             check_single_lz4_frame(data)
-            return _expand(codec, cramjam.lz4.decompress_into, data, max_bytes)
+            return _expand(codec, data, max_bytes)
         case Codec.ZSTD:
-            return _expand(codec, cramjam.zstd.decompress_into, data, max_bytes)
+            return _expand(codec, data, max_bytes)
 
 
 def _joined(chunks: Iterable[bytes]) -> bytes:
@@ -302,24 +305,31 @@ def _joined(chunks: Iterable[bytes]) -> bytes:
     return output.getvalue()
 
 
-def _expand(
-    codec: Codec,
-    decompress_into: Callable[[memoryview, bytearray], int],
-    data: memoryview,
-    max_bytes: int,
-) -> memoryview:
-    """Try with a small output and grow: the sizes that frames claim for themselves are not used."""
-    capacity = min(max_bytes, max(FIRST_GUESS_MIN_BYTES, GROWTH_FACTOR * len(data)))
-    while True:
-        output = bytearray(capacity)
-        try:
-            size = decompress_into(data, output)
-        except cramjam.DecompressionError as error:
-            if "write whole buffer" not in str(error):  # Rust's words for "the output is full".
-                raise CorruptBatchError(f"{codec.name.lower()}: {error}") from None
-        else:
-            return memoryview(output)[:size]
-        if capacity >= max_bytes:
-            raise DecompressedTooLargeError(codec.name.lower(), max_bytes=max_bytes)
-        del output  # before the larger one is allocated
-        capacity = min(max_bytes, capacity * GROWTH_FACTOR)
+def _expand(codec: Codec, data: memoryview, max_bytes: int) -> bytes | memoryview:
+    """Try a reused buffer, then growing ones: the sizes that frames claim are not used."""
+    try:
+        scratch = _scratches.pop()
+    except IndexError:
+        scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES, flags=mmap.MAP_PRIVATE))
+    try:
+        if (content := _expand_into(codec, data, scratch[:max_bytes])) is not None:
+            return content.tobytes()
+    finally:
+        _scratches.append(scratch)
+    capacity = SCRATCH_BYTES
+    while capacity < max_bytes:
+        capacity = min(max_bytes, GROWTH_FACTOR * max(capacity, len(data)))
+        if (content := _expand_into(codec, data, memoryview(bytearray(capacity)))) is not None:
+            return content
+    raise DecompressedTooLargeError(codec.name.lower(), max_bytes=max_bytes)
+
+
+def _expand_into(codec: Codec, data: memoryview, output: memoryview) -> memoryview | None:
+    """The part of `output` that was filled; None if the content does not fit."""
+    library = cramjam.lz4 if codec is Codec.LZ4 else cramjam.zstd
+    try:
+        return output[: library.decompress_into(data, output)]
+    except cramjam.DecompressionError as error:
+        if "write whole buffer" in str(error):  # Rust's words for "the output is full".
+            return None
+        raise CorruptBatchError(f"{codec.name.lower()}: {error}") from None

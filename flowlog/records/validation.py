@@ -56,6 +56,7 @@ EXPANSION_MAX: Final = (1, 1032, 22, 255, 1 << 15)
 MAGICS: Final = (b"", b"\x1f\x8b", b"", b"\x04\x22\x4d\x18", b"\x28\xb5\x2f\xfd")
 """Magic bytes by codec. Snappy may have none; see `check_snappy_start`."""
 
+SNAPPY: Final = int(Codec.SNAPPY)
 ZSTD: Final = int(Codec.ZSTD)
 FEW_RECORDS_MAX: Final = 16
 SMALL_BATCH_BYTES_MAX: Final = 16 * 1024
@@ -93,40 +94,53 @@ def validate_batch(
     now_ms: int,
     zstd_allowed: bool = True,
     skips_records: bool = False,
+    checks_natively: bool = False,
 ) -> bool:
     """Check the one batch of a produce partition; `view` must start its buffer.
 
-    Returns whether it is one plain record, and so checked in full. `skips_records`: the caller
-    checks the records of any other batch.
+    Returns whether its records' format and timestamps were checked too: it is one plain record or,
+    with `checks_natively`, any batch without attributes. `skips_records`: the caller checks the
+    records of any other batch.
 
     Raises:
         KafkaError: CORRUPT_MESSAGE, INVALID_RECORD, MESSAGE_TOO_LARGE, INVALID_TIMESTAMP or
             UNSUPPORTED_COMPRESSION_TYPE, as Kafka answers them.
     """
-    if view.record_count == 1 and _is_valid_single(view, limits, now_ms):
+    if _is_valid_plain(view, limits, now_ms, checks_natively):
         return True
     _validate_any(view, limits, now_ms, zstd_allowed, skips_records)
     return False
 
 
-def _is_valid_single(view: RecordBatchView, limits: BatchLimits, now_ms: int) -> bool:
-    """Whether a batch of one plain record passes `_validate_any`, at half the cost.
+def _is_valid_plain(
+    view: RecordBatchView, limits: BatchLimits, now_ms: int, checks_natively: bool
+) -> bool:
+    """Whether a batch without attributes passes `_validate_any` and `check_records`, at half the cost.
 
-    False leaves the decision to that. A new rule belongs in both; a property test compares them.
+    False leaves the decision to those. A new rule belongs in both; a property test compares them.
     """
     data = view.buffer
-    return (
-        view.attributes == view.base_offset == view.last_offset_delta == 0
+    earliest_ms = now_ms - limits.timestamp_before_max_ms
+    latest_ms = now_ms + limits.timestamp_after_max_ms
+    if not (
+        view.attributes == view.base_offset == 0
+        and 0 <= view.last_offset_delta == view.record_count - 1
         and view.magic == MAGIC
         and len(data) == view.size_bytes <= limits.max_message_bytes
         and (view.producer_id < 0 or (view.base_sequence >= 0 and view.producer_epoch >= 0))
-        and now_ms - view.base_timestamp_ms <= limits.timestamp_before_max_ms
-        and view.base_timestamp_ms
-        <= view.max_timestamp_ms
-        <= now_ms + limits.timestamp_after_max_ms
-        and is_plain_record(data, HEADER_BYTES)
-        and crc32c(data[ATTRIBUTES_POSITION:]) == view.crc
-    )
+        and earliest_ms <= view.base_timestamp_ms <= view.max_timestamp_ms <= latest_ms
+    ):
+        return False
+    if view.record_count == 1 and is_plain_record(data, HEADER_BYTES):
+        return crc32c(data[ATTRIBUTES_POSITION:]) == view.crc
+    data = memoryview(data)
+    if not checks_natively or crc32c(data[ATTRIBUTES_POSITION:]) != view.crc:
+        return False
+    try:
+        lowest_ms, highest_ms, _ = native.codec.check_records(data, data[HEADER_BYTES:])
+    except ValueError:
+        return False
+    return bool(earliest_ms <= lowest_ms and highest_ms <= latest_ms)
 
 
 def _validate_any(
@@ -272,7 +286,7 @@ def _validate_records(view: RecordBatchView, codec: int) -> None:
         magic = MAGICS[codec]
         if buffer[start : start + len(magic)] != magic:
             raise _invalid(f"the records are not compressed by {Codec(codec).name.lower()}")
-        if codec == Codec.SNAPPY:
+        if codec == SNAPPY:
             try:
                 check_snappy_start(view.records_blob, size_min=record_count * RECORD_BYTES_MIN)
             except CorruptBatchError as error:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import struct
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import cramjam
 import pytest
@@ -12,6 +14,7 @@ from hypothesis import strategies as st
 
 from flowlog.records.batch import Codec, CorruptBatchError, DecompressedTooLargeError
 from flowlog.records.compression import (
+    SCRATCH_BYTES,
     SNAPPY_HEADER,
     check_snappy_start,
     compress,
@@ -106,3 +109,22 @@ def test_a_snappy_block_length_must_fit(length: int) -> None:
     data = SNAPPY_HEADER + length.to_bytes(4) + bytes(cramjam.snappy.compress_raw(b"abc"))
     with pytest.raises(CorruptBatchError, match="block length"):
         decompress(Codec.SNAPPY, memoryview(data), max_bytes=99)
+
+
+@pytest.mark.parametrize("codec", [Codec.LZ4, Codec.ZSTD])
+@pytest.mark.parametrize("size", [SCRATCH_BYTES, SCRATCH_BYTES + 1, 5 * SCRATCH_BYTES])
+def test_the_bound_is_exact_beyond_the_reused_buffer(codec: Codec, size: int) -> None:
+    data = b"x" * size
+    packed = memoryview(compress(codec, data))
+    assert bytes(decompress(codec, packed, max_bytes=size)) == data
+    with pytest.raises(DecompressedTooLargeError):
+        decompress(codec, packed, max_bytes=size - 1)
+
+
+@pytest.mark.parametrize("codec", [Codec.LZ4, Codec.ZSTD])
+def test_results_share_no_memory_between_calls_or_threads(codec: Codec) -> None:
+    contents = [bytes([number]) * 200_000 for number in range(50)]
+    packed = [memoryview(compress(codec, content)) for content in contents]
+    with ThreadPoolExecutor(4) as threads:
+        found = list(threads.map(partial(decompress, codec, max_bytes=200_000), packed))
+    assert found == contents

@@ -224,13 +224,14 @@ def _checked_natively(
     batch: RecordBatchView, config: LogConfig, now_ms: int, max_bytes: int
 ) -> Buffer | None:
     """The uncompressed records; None if they are not valid, or expand to more than `max_bytes`."""
-    body: Buffer = batch.records_blob
+    body: Buffer
+    body = blob = batch.records_blob
     if batch.attributes & CODEC_MASK:
         max_bytes = min(max_bytes, config.max_decompressed_bytes)
         if len(body) > max_bytes:
             return None
         try:
-            body = decompress(batch.codec, batch.records_blob, max_bytes=max_bytes)
+            body = decompress(batch.codec, blob, max_bytes=max_bytes)
         except (CorruptBatchError, DecompressedTooLargeError):
             return None
     return body if passes_natively(batch, config.record_rules, body, now_ms) else None

@@ -43,13 +43,28 @@ static inline int64_t wrapping_add(int64_t a, int64_t b) {
     return (int64_t)((uint64_t)a + (uint64_t)b);
 }
 
+static inline int64_t unfold(uint64_t folded) { return (int64_t)(folded >> 1) ^ -(int64_t)(folded & 1); }
+
 static inline bool read_varint(Cursor *cursor, int bytes_max, int64_t *number) {
     uint64_t folded = 0;
+    if (__builtin_expect(cursor->end - cursor->at >= 2, 1)) { /* Most have one or two bytes. */
+        const uint8_t *at = cursor->at;
+        if (at[0] < 0x80) {
+            *number = unfold(at[0]);
+            cursor->at += 1;
+            return true;
+        }
+        if (at[1] < 0x80) {
+            *number = unfold((at[0] & 0x7Fu) | (uint64_t)at[1] << 7);
+            cursor->at += 2;
+            return true;
+        }
+    }
     for (int i = 0; i < bytes_max && cursor->at < cursor->end; i++) {
         uint8_t byte = *cursor->at++;
         folded |= (uint64_t)(byte & 0x7F) << (7 * i);
         if (byte < 0x80) {
-            *number = (int64_t)(folded >> 1) ^ -(int64_t)(folded & 1);
+            *number = unfold(folded);
             return i < VARLONG_BYTES_MAX - 1 || byte <= 1;
         }
     }
