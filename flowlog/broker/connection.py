@@ -15,7 +15,7 @@ Most of a large request is read straight into a buffer of its own, from which it
 and sent to the followers.
 
 A response of many records (`StoredRecords`) leaves in pieces, each read from its file when the
-client has taken the one before.
+client has taken the one before. Where the records allow it, a socket without TLS takes them by `sendfile`.
 """
 
 from __future__ import annotations
@@ -116,6 +116,7 @@ class Connection(asyncio.BufferedProtocol):
         self._mute_timer: asyncio.TimerHandle | None = None
         """Set while a request waits because the client is muted."""
         self.login = login
+        self._is_plaintext = login is None or login.policy.tls is None
         self._is_locked = login is not None
         self._spawn = spawn
         self._on_open = on_open
@@ -743,6 +744,9 @@ class Connection(asyncio.BufferedProtocol):
             if written >= TURN_BYTES:
                 self._loop.call_soon(self._send_more)
                 return
+            if sent_bytes := self._send_from_file():
+                written += sent_bytes
+                continue
             try:
                 pieces = self._next_pieces()
             except OSError as error:
@@ -754,6 +758,23 @@ class Connection(asyncio.BufferedProtocol):
         if not unsent:
             self._busy = False
 
+    def _send_from_file(self) -> int:
+        """Pass the next records to the socket itself, if nothing waits before them in the transport.
+
+        A full socket takes none. They are then copied to the transport, which tells when it has room.
+        """
+        part, transport = self._unsent[0], self._transport
+        if not (isinstance(part, StoredRecords) and part.is_zero_copy and self._is_plaintext):
+            return 0
+        if transport.is_closing() or transport.get_write_buffer_size():
+            return 0
+        sent_bytes = part.send(transport.get_extra_info("socket").fileno(), TURN_BYTES)
+        self.was_active = True
+        if not part:
+            part.close()
+            self._unsent.popleft()
+        return sent_bytes
+
     def _next_pieces(self) -> list[Buffer]:
         """The buffers for one write call; stored records are read up to a limit."""
         pieces: list[Buffer] = []
@@ -761,7 +782,7 @@ class Connection(asyncio.BufferedProtocol):
         while self._unsent:
             part = self._unsent[0]
             if isinstance(part, StoredRecords):
-                if not room:
+                if not room or (pieces and part.is_zero_copy and self._is_plaintext):
                     break
                 piece = part.read(room)
                 room -= len(piece)

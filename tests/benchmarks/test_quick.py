@@ -34,6 +34,8 @@ def test_the_broker_benchmark_prints_its_table() -> None:
 
     for line in (
         "100 B, 6 partitions, acks=all: consume",
+        "100 B, 1 partition, lz4, acks=all: consume",
+        "100 B, 1 partition, zstd, acks=all: fetch",
         "50 connections, 1 in flight, acks=all: p99",
         "end to end at 1,000 rec/s: p99.9",
         "create 10 topics of 2 partitions",

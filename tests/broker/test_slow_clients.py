@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 import struct
 import sys
 from contextlib import AsyncExitStack, suppress
+from itertools import cycle
 
 import anyio
 import pytest
@@ -21,6 +24,7 @@ from tests.broker.local_broker import LocalBroker
 
 from .disk_client import FETCH, PRODUCE, create, delete, fetch, produce, read
 from .raw_client import API_VERSIONS, RawClient
+from .sendfile import needs_sendfile
 from .waiting import until
 
 pytestmark = pytest.mark.anyio
@@ -414,3 +418,27 @@ async def test_a_disconnect_is_noticed_while_reading_is_paused(
                 )
             await until(lambda: connection._read_paused)
         await until(lambda: connection.client.is_gone)
+
+
+@needs_sendfile
+async def test_an_answer_is_whole_when_sendfile_takes_parts_of_it_or_fails(
+    broker: LocalBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sendfile, sizes = os.sendfile, []
+    errors = cycle((0, 0, errno.EAGAIN, 0, errno.EINVAL))
+
+    def send_some(socket_fd: int, fd: int, position: int, size: int) -> int:
+        if code := next(errors):
+            raise OSError(code, os.strerror(code))
+        sizes.append(sendfile(socket_fd, fd, position, min(size, 70_001)))
+        return sizes[-1]
+
+    monkeypatch.setattr(os, "sendfile", send_some)
+    async with await RawClient.connect(broker.bootstrap) as client:
+        await fill(client, "large", partitions=3, count=6)
+        await client.send_body(FETCH, 11, fetch_body("large", max_bytes=8 * MIB, partitions=3))
+        _, response = await client.receive(FETCH, 11)
+    logs = [broker._server._node.partitions.find("large", index).log for index in range(3)]
+    found = [bytes(row.records) for row in response.responses[0].partitions]
+    assert found == [log.reader.read(0, max_bytes=8 * MIB) for log in logs]
+    assert sizes

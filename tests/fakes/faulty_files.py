@@ -35,6 +35,12 @@ class FaultyFile:
             raise
         self._file.pwrite(data, position)
 
+    def send(self, socket_fd: int, size: int, position: int) -> int:
+        return 0  # So that every read can fail.
+
+    def unshare(self, position: int) -> None:
+        self._file.unshare(position)
+
     def truncate(self, size_bytes: int) -> None:
         self._files.maybe_fail("truncate", self._path)
         self._file.truncate(size_bytes)

@@ -133,6 +133,12 @@ class MemoryFile:
             raise
         self._write((position, data))
 
+    def send(self, socket_fd: int, size: int, position: int) -> int:
+        return 0
+
+    def unshare(self, position: int) -> None:
+        """Nothing is ever sent."""
+
     def truncate(self, size_bytes: int) -> None:
         self._check("truncate")
         if size_bytes != len(self._inode.content):

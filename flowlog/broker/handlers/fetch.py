@@ -61,6 +61,8 @@ CHECK_MAX_BYTES: Final = 256 * 1024
 """More than this is checked in a thread before it is served: a millisecond or two of small batches."""
 READ_ALWAYS_BYTES: Final = 16 * 1024
 """Up to this much of a partition is read into memory, however large the response is."""
+ZERO_COPY_BYTES_MIN: Final = 128 * 1024
+"""Below this, a copy costs less than the further system calls of `sendfile`."""
 
 read_request = read_fetch_request
 
@@ -334,6 +336,16 @@ def _nearer_replica(
     return next((n for n in able if n in brokers and brokers[n].rack == rack), None)
 
 
+def _copied_max(partition: Partition, wanted: FetchPartition, room_bytes: int) -> int:
+    """How many bytes of a partition to read into memory now; more than that stay in their file.
+
+    Compacted batches are read, because the reader skips those that have no records left.
+    """
+    if partition.replicas is None and wanted.fetch_offset >= partition.log.cleaned_to:
+        room_bytes = min(room_bytes, ZERO_COPY_BYTES_MIN)
+    return max(room_bytes, READ_ALWAYS_BYTES)
+
+
 def _read(
     partition: Partition,
     wanted: FetchPartition,
@@ -371,8 +383,10 @@ def _read(
         max_bytes=min(wanted.max_bytes, room_bytes),
         min_one_batch=is_first,
         check_max_bytes=check_max_bytes,
-        read_max_bytes=max(read_max_bytes - fetched.size_bytes, READ_ALWAYS_BYTES),
+        read_max_bytes=_copied_max(partition, wanted, read_max_bytes - fetched.size_bytes),
     )
+    if isinstance(records, StoredRecords) and len(records) > ZERO_COPY_BYTES_MIN:
+        records.is_zero_copy = partition.replicas is None  # docs/decisions, 0169
     if isinstance(records, RangeCheck):
         fetched.to_check.append((partition, records))
         fetched.size_bytes += records.size_bytes

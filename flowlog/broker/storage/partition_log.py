@@ -709,6 +709,7 @@ class PartitionLog:
     def _cut(self, index: int, position: int, end_offset: int) -> None:
         """Truncate the log at a position in one of its segments, in a crash-safe order."""
         segment = self.segments[index]
+        segment.log.unshare(position)  # First: it may find the disk full.
         if segment.transactions.has_any:
             self.reader.transaction_index(segment)  # In memory while the segment grows.
         self._announce_cut(end_offset, log_start_offset=min(self.log_start_offset, end_offset))
@@ -926,6 +927,7 @@ def _client_batch(
             now_ms=now_ms,
             zstd_allowed=zstd_allowed,
             skips_records=has_codec,
+            checks_natively=has_codec and not config.may_read_records,
         )
     except KafkaError as error:
         if error.error_code is ErrorCode.invalid_timestamp and not is_conformed:

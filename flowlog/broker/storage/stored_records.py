@@ -18,7 +18,15 @@ class StoredRecords:
     Its file is kept open until `close`, so that they can be read whatever becomes of the segment.
     """
 
-    __slots__ = ("_file", "_generation", "_on_error", "_position", "_segment", "_size_bytes")
+    __slots__ = (
+        "_file",
+        "_generation",
+        "_on_error",
+        "_position",
+        "_segment",
+        "_size_bytes",
+        "is_zero_copy",
+    )
 
     def __init__(
         self,
@@ -35,6 +43,8 @@ class StoredRecords:
         self._size_bytes = size_bytes
         self._on_error = on_error
         self._generation = segment.checked.generation
+        self.is_zero_copy = False
+        """Whether to try `send` before each `read`."""
 
     def __len__(self) -> int:
         return self._size_bytes
@@ -64,6 +74,16 @@ class StoredRecords:
         self._position += size
         self._size_bytes -= size
         return data
+
+    def send(self, socket_fd: int, max_bytes: int) -> int:
+        """Give a socket the next bytes without copying; return how many. After 0, use `read`."""
+        assert self._file is not None, "it is closed"
+        if self._segment.checked.generation != self._generation:
+            return 0
+        size = self._file.send(socket_fd, min(max_bytes, self._size_bytes), self._position)
+        self._position += size
+        self._size_bytes -= size
+        return size
 
     def close(self) -> None:
         """Release the file. Idempotent."""

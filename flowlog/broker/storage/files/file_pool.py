@@ -130,6 +130,9 @@ class PooledFile:
     def pwritev(self, buffers: Sequence[Buffer], position: int) -> None:
         self._use().pwritev(buffers, position)
 
+    def unshare(self, position: int) -> None:
+        self._use().unshare(position)
+
     def truncate(self, size_bytes: int) -> None:
         self._use().truncate(size_bytes)
 

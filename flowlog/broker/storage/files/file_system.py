@@ -53,7 +53,20 @@ class File(Protocol):
         """Write the buffers one after the other, as `pwrite` of their concatenation."""
         ...
 
-    def truncate(self, size_bytes: int) -> None: ...
+    def send(self, socket_fd: int, size: int, position: int) -> int:
+        """Give a socket up to `size` bytes without copying them; return how many it took.
+
+        0 if that is not possible now, for any reason. Only `truncate` may change those bytes later.
+        """
+        ...
+
+    def unshare(self, position: int) -> None:
+        """Replace the file by a copy if a cut at `position` would change bytes that were sent."""
+        ...
+
+    def truncate(self, size_bytes: int) -> None:
+        """Cut the file, after `unshare`."""
+        ...
 
     def size_bytes(self) -> int: ...
 

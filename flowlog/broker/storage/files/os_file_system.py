@@ -15,6 +15,7 @@ from typing import Final
 
 from flowlog.records.batch import Buffer
 
+from . import shared_pages
 from .file_system import NO_DESCRIPTORS, DirEntry, File, Lock
 
 LARGE_BYTES: Final = 1024 * 1024
@@ -110,7 +111,14 @@ class OsFile:
         if written != sum(map(len, buffers)):
             self.pwrite(b"".join(buffers)[written:], position + written)
 
+    def send(self, socket_fd: int, size: int, position: int) -> int:
+        return shared_pages.send(self._fd, socket_fd, size, position)
+
+    def unshare(self, position: int) -> None:
+        shared_pages.unshare(self._fd, position)
+
     def truncate(self, size_bytes: int) -> None:
+        self.unshare(size_bytes)
         os.ftruncate(self._fd, size_bytes)
 
     def size_bytes(self) -> int:
@@ -254,8 +262,7 @@ class OsFiles:
 
     def boot_id(self) -> str:
         try:
-            with open("/proc/sys/kernel/random/boot_id") as file:
-                return file.read().strip()
+            return shared_pages.boot_id()
         except OSError:
             return ""
 
