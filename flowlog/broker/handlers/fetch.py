@@ -57,7 +57,7 @@ VERSIONS: Final = (4, 18)
 UNKNOWN_EPOCH: Final = -1
 READS_FOLLOWERS_SINCE: Final = 11
 LEADER_HINTS_SINCE: Final = 16
-ZERO_COPY_BYTES_MIN: Final = 128 * 1024
+ZERO_COPY_BYTES_MIN: Final = 512 * 1024
 """Below this, a copy costs less than the further system calls of `sendfile`."""
 CHECK_MAX_BYTES: Final = 256 * 1024
 """More than this is checked in a thread before it is served: a millisecond or two of small batches."""
