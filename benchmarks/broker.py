@@ -187,7 +187,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     shape.add_argument("--secure", action="store_true", help="one broker with TLS, SASL and ACLs")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument(
-        "--warm-up", type=float, default=170, help="the most seconds for Kafka's rates to settle"
+        "--warm-up", type=float, default=160, help="the most seconds for Kafka's rates to settle"
     )
     parser.add_argument("--only", default="", help="loads whose area and name contain this")
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")

@@ -31,8 +31,8 @@ class Size:
 FULL: Final = Size(
     batch_bytes=200_000_000,
     fetch_s=0.4,
-    singles_s=1.5,
-    latency_s=3.0,
+    singles_s=1.0,
+    latency_s=2.0,
     topics=200,
     records_each=250,
     groups=3,

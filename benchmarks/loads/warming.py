@@ -15,8 +15,8 @@ GAIN_MAX: Final = 1.05
 
 
 def has_settled(rates: Sequence[float]) -> bool:
-    """Whether the latest runs were hardly faster than those just before. The first never counts."""
-    if len(rates) <= 2 * RUNS_COMPARED:
+    """Whether the latest runs were hardly faster than those just before."""
+    if len(rates) < 2 * RUNS_COMPARED:
         return False
     before, latest = rates[-2 * RUNS_COMPARED : -RUNS_COMPARED], rates[-RUNS_COMPARED:]
     return median(latest) <= GAIN_MAX * median(before)
