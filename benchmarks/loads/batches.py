@@ -19,7 +19,7 @@ def through_librdkafka(value_bytes: int, partitions: int, codec: Codec = Codec.N
     def run(server: Server, size: Size) -> Iterator[Part]:
         total = size.batch_bytes // value_bytes
         with fresh_topic(server, partitions) as topic:
-            _touch_memory(server, size)
+            _touch_memory(size)
             produced = rdkafka.produce(
                 server.port,
                 topic,
@@ -43,7 +43,7 @@ def over_a_socket(value_bytes: int, codec: Codec = Codec.NONE, *, batch_kb: int 
     def run(server: Server, size: Size) -> Iterator[Part]:
         with fresh_topic(server) as topic:
             ports = leader_ports(server, topic)
-            _touch_memory(server, size)
+            _touch_memory(size)
             produced = raw_loads.produce_batches(
                 ports,
                 topic,
@@ -67,13 +67,18 @@ def over_a_socket(value_bytes: int, codec: Codec = Codec.NONE, *, batch_kb: int 
     return Load(f"plain socket, batches of {batch_kb:,} KB", _name(value_bytes, 1, codec), run)
 
 
-def _touch_memory(server: Server, size: Size) -> None:
-    """Write to as much memory as the server's copies and the client will take, and free it.
+def _touch_memory(size: Size) -> None:
+    """Write to as much memory as three copies and the client will take."""
+    touch_memory(5 * size.batch_bytes)
+
+
+def touch_memory(size_bytes: int) -> None:
+    """Write to so much memory, and free it.
 
     A virtual machine may return free memory to its host. Getting it back halves the rate of whichever
     server happens to need it.
     """
-    bytearray(b"x") * ((len(server.pids) + 2) * size.batch_bytes)
+    bytearray(b"x") * size_bytes
 
 
 def _name(value_bytes: int, partitions: int, codec: Codec) -> str:
