@@ -36,6 +36,7 @@ log: Final = logging.getLogger("flowlog.cli")
 
 _PREFIX: Final = "FLOWLOG_BROKER__"
 _TABLE: Final = re.compile(r"^[ \t]*\[", re.MULTILINE)
+_STORE: Final = "remote.log.storage.url"
 _FOLDERS: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 
 
@@ -116,7 +117,8 @@ def toml_settings(file: ConfigFile) -> dict[str, str]:
     for layer in file.layers("broker"):
         settings = without_replaced_quorum(settings, layer) | layer
     for name in settings:
-        if name.endswith((".location", ".file")):
+        is_folder_store = name == _STORE and settings[name] and "://" not in settings[name]
+        if is_folder_store or name.endswith((".location", ".file")):
             settings[name] = file.located(settings[name])
     folders = {name: re.split(r"\s*,\s*", settings[name]) for name in _FOLDERS if name in settings}
     if not _stays_in_current_folder(file, [one for some in folders.values() for one in some]):
@@ -162,6 +164,12 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
     help="Data directory (default flowlog-data); give one per disk.",
 )
 @click.option(
+    "--remote-storage",
+    metavar="URL",
+    help="Where topics with remote.storage.enable=true keep old segments: s3://bucket/prefix, or a"
+    " folder. Use the same on every node.",
+)
+@click.option(
     "--voters",
     metavar="ID@HOST:PORT,...",
     help="Voters of the metadata quorum, three or five; use the same list on every node.",
@@ -196,6 +204,7 @@ def command(
     listen: str | None,
     advertise: str | None,
     data_dir: str | None,
+    remote_storage: str | None,
     voters: str | None,
     join: str | None,
     http: str | None,
@@ -213,6 +222,8 @@ def command(
     if voters is not None and join is not None:
         raise click.UsageError("--voters and --join are mutually exclusive")
     children.end_with_parent()
+    if remote_storage is not None:  # As a setting, it also reaches each of --processes.
+        properties += (f"{_STORE}={remote_storage}",)
     given = [parse_property(text) for text in properties]
     if join:
         given = [(name, text) for name, text in given if name != "controller.quorum.voters"]

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Final, Protocol
+
+from crc32c import crc32c
 
 from flowlog.errors import FlowlogError
 
 LOCK: Final = "lock"
 TEMPORARY: Final = ".tmp"
 CHUNK_BYTES: Final = 4 * 2**20
+
+ReadAt = Callable[[int, int], bytes]
+"""Returns so many bytes from a position, as `os.pread` does."""
 
 
 class ObjectStoreError(FlowlogError):
@@ -39,7 +44,7 @@ class ObjectStore(Protocol):
     """Files by relative path, for several threads. A failure raises ObjectStoreError.
 
     A file is durable when the call that completes it returns. Writers either compete with
-    `create`, or take turns with `locked` and `publish`.
+    `create` and `replace`, or take turns with `locked` and `publish`.
     """
 
     name: str
@@ -48,6 +53,25 @@ class ObjectStore(Protocol):
 
     def create(self, path: str, content: bytes) -> bool:
         """Create a file atomically, unless it exists. Returns whether it did."""
+
+    def put_verified(self, path: str, pread: ReadAt, *, size_bytes: int, crc: int) -> None:
+        """Write a large file in little memory, and make sure that it arrived with this CRC-32C.
+
+        A failure may leave a wrong file. What `pread` raises is passed on.
+        """
+
+    def replace(self, path: str, content: bytes, version: str | None) -> str | None:
+        """Write a small file atomically if it has this version, or for None if it does not exist.
+
+        Returns the new version, or None if the condition does not hold. Equal contents may have
+        equal versions. After an error, the write may have happened, or may still happen.
+        """
+
+    def read_versioned(self, path: str) -> tuple[bytes, str] | None:
+        """As `read_durable`, with the version for `replace`."""
+
+    def read_range(self, path: str, position: int, size_bytes: int) -> bytes:
+        """A part of a file; less if the file ends early. Raises FileNotFoundError."""
 
     def read(self, path: str) -> Iterator[bytes]:
         """The file in chunks. Raises FileNotFoundError."""
@@ -74,3 +98,15 @@ class ObjectStore(Protocol):
         """Under the lock, create a file atomically. Raises StoreBusyError if it exists."""
 
     def close(self) -> None: ...
+
+
+def check_by_reading(store: ObjectStore, path: str, *, size_bytes: int, crc: int) -> None:
+    """Raise ObjectStoreError unless the file has this size and CRC-32C."""
+    found_bytes = found_crc = 0
+    try:
+        for chunk in store.read(path):
+            found_bytes, found_crc = found_bytes + len(chunk), crc32c(chunk, found_crc)
+    except FileNotFoundError:
+        raise ObjectStoreError(f"{store.name}/{path} is missing after it was written") from None
+    if (found_bytes, found_crc) != (size_bytes, crc):
+        raise ObjectStoreError(f"{store.name}/{path} differs from what was written")

@@ -1,10 +1,11 @@
-"""An `ObjectStore` on S3. The server must support If-None-Match on writes, and for the lock If-Match."""
+"""An `ObjectStore` on S3. The server must support If-None-Match on writes, and If-Match for `replace` and the lock."""
 
 from __future__ import annotations
 
 import io
 import posixpath
 import threading
+from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from email.utils import parsedate_to_datetime
@@ -16,13 +17,15 @@ from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from . import CHUNK_BYTES, LOCK, ObjectStoreError, StoreBusyError
+from . import CHUNK_BYTES, LOCK, ObjectStoreError, ReadAt, StoreBusyError, check_by_reading
 from .errors import S3_HINTS
 
 RENEW_S: Final = 15.0
 STALE_S: Final = 120.0
 """A lock that was not renewed for so long, by the server's clock, is that of a dead process."""
 READ_ATTEMPTS: Final = 3
+CONNECTIONS_MAX: Final = 64
+"""How many are kept open; each thread needs one."""
 
 _LOST_RACE: Final = ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey")
 _WRONG_SETTINGS: Final = (
@@ -47,7 +50,12 @@ class BucketStore:
         self._renewing = threading.Lock()
         timeout_s, attempts = (20, 2) if fails_fast else (60, 5)
         retries = {"mode": "standard", "total_max_attempts": attempts}
-        config = Config(connect_timeout=10, read_timeout=timeout_s, retries=retries)
+        config = Config(
+            connect_timeout=10,
+            read_timeout=timeout_s,
+            retries=retries,
+            max_pool_connections=CONNECTIONS_MAX,
+        )
         with self._request():  # The default session is not safe for threads.
             try:
                 self._client = boto3.Session().client("s3", config=config, **settings)
@@ -76,6 +84,48 @@ class BucketStore:
             self._client.put_object(**self._object(path), Body=content, IfNoneMatch="*")
             return True
         return False
+
+    def put_verified(self, path: str, pread: ReadAt, *, size_bytes: int, crc: int) -> None:
+        """One request takes up to 5 GB. Unlike an upload in parts, it leaves nothing if it fails."""
+        checksum, body = b64encode(crc.to_bytes(4)).decode(), _StreamedBody(pread, size_bytes)
+        try:
+            with self._request():
+                response = self._client.put_object(
+                    **self._object(path),
+                    Body=body,
+                    ContentLength=size_bytes,
+                    ChecksumCRC32C=checksum,
+                )
+        except ObjectStoreError as error:
+            raise body.error or error from None
+        if response.get("ChecksumCRC32C") != checksum:  # This server ignores checksums.
+            check_by_reading(self, path, size_bytes=size_bytes, crc=crc)
+
+    def replace(self, path: str, content: bytes, version: str | None) -> str | None:
+        condition = {"IfNoneMatch": "*"} if version is None else {"IfMatch": version}
+        with self._request(unless=_LOST_RACE):
+            return str(
+                self._client.put_object(**self._object(path), Body=content, **condition)["ETag"]
+            )
+        # A request that is repeated after a lost response meets its own object.
+        found = self.read_versioned(path)
+        return found[1] if found is not None and found[0] == content else None
+
+    def read_versioned(self, path: str) -> tuple[bytes, str] | None:
+        content, response = self._get(path)
+        return (content, response["ETag"]) if response else None
+
+    def read_range(self, path: str, position: int, size_bytes: int) -> bytes:
+        wanted = f"bytes={position}-{position + size_bytes - 1}"
+        with self._request(unless=("InvalidRange",)):
+            try:
+                response = self._client.get_object(**self._object(path), Range=wanted)
+            except self._client.exceptions.NoSuchKey:
+                raise FileNotFoundError(path) from None
+            with closing(response["Body"]) as body:
+                content: bytes = body.read()
+                return content
+        return b""
 
     def publish(self, path: str, content: bytes) -> None:
         self.check_lock()
@@ -201,6 +251,35 @@ class BucketStore:
         except BotoCoreError as error:
             is_lasting = isinstance(error, _WRONG_SETTINGS)
             raise ObjectStoreError(f"{self.name}: {error}", is_lasting=is_lasting) from None
+
+
+class _StreamedBody(io.RawIOBase):
+    """A request's body, which boto3 can rewind to repeat the request."""
+
+    def __init__(self, pread: ReadAt, size_bytes: int) -> None:
+        self._pread, self._size_bytes, self._position = pread, size_bytes, 0
+        self.error: Exception | None = None
+        """What `pread` raised; boto3 reports it as a fault of the connection."""
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        self._position = offset + (0, self._position, self._size_bytes)[whence]
+        return self._position
+
+    def read(self, size: int = -1, /) -> bytes:
+        left = self._size_bytes - self._position
+        size = left if size < 0 else min(size, left)
+        try:
+            chunk = self._pread(size, self._position) if size else b""
+            if size and not chunk:
+                raise ObjectStoreError("the file became shorter during its upload")
+        except Exception as error:
+            self.error = error
+            raise
+        self._position += len(chunk)
+        return chunk
 
 
 class _ObjectUpload:

@@ -8,11 +8,20 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO, Final
 from uuid import uuid4
 
-from . import CHUNK_BYTES, LOCK, TEMPORARY, ObjectStoreError, StoreBusyError
+from . import (
+    CHUNK_BYTES,
+    LOCK,
+    TEMPORARY,
+    ObjectStoreError,
+    ReadAt,
+    StoreBusyError,
+    check_by_reading,
+)
 from .errors import FILE_HINTS
 
 _ABANDONED_S: Final = 3600.0
@@ -51,6 +60,44 @@ class FolderStore:
                     is_lasting=True,
                 ) from None
         return True
+
+    def put_verified(self, path: str, pread: ReadAt, *, size_bytes: int, crc: int) -> None:
+        upload = self.upload(path)
+        try:
+            for position in range(0, size_bytes, CHUNK_BYTES):
+                upload.write(pread(min(CHUNK_BYTES, size_bytes - position), position))
+            upload.finish()
+            check_by_reading(self, path, size_bytes=size_bytes, crc=crc)
+        except BaseException:
+            upload.abandon()
+            raise
+
+    def replace(self, path: str, content: bytes, version: str | None) -> str | None:
+        if version is None:
+            return _version(content) if self.create(path, content) else None
+        target = self._root / path
+        with (
+            self._staged(f"{self._scratch}/{uuid4().hex}{TEMPORARY}", content, target) as staged,
+            suppress(FileNotFoundError),
+            target.open("r+b") as present,
+        ):
+            self._sweep_once()
+            fcntl.flock(present, fcntl.LOCK_EX)
+            # Read by name: the lock's last holder may have put another file there.
+            if _version(present.read()) == version == _version(target.read_bytes()):
+                staged.rename(target)
+                return _version(content)
+        return None
+
+    def read_versioned(self, path: str) -> tuple[bytes, str] | None:
+        content = self.read_durable(path)
+        return None if content is None else (content, _version(content))
+
+    def read_range(self, path: str, position: int, size_bytes: int) -> bytes:
+        whole = self._root / path
+        with _named(whole, passes=FileNotFoundError), whole.open("rb") as file:
+            file.seek(position)
+            return file.read(size_bytes)
 
     def publish(self, path: str, content: bytes) -> None:
         target = self._root / path
@@ -165,6 +212,10 @@ class _FileUpload:
             self._file.close()
         with suppress(OSError):
             self.path.unlink()
+
+
+def _version(content: bytes) -> str:
+    return sha256(content).hexdigest()
 
 
 def check_writable(folder: str) -> None:

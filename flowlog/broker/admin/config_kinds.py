@@ -134,13 +134,6 @@ def invalid_request(message: str) -> KafkaError:
     return KafkaError(ErrorCode.invalid_request, message)
 
 
-def invalid_config(error: ConfigError) -> KafkaError:
-    """Convert a `ConfigError` to INVALID_CONFIG for the client."""
-    return KafkaError(
-        ErrorCode.invalid_config, f"{error}; {error.hint}" if error.hint else str(error)
-    )
-
-
 EVERY_BROKER = ""
 
 

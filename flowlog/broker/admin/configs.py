@@ -29,12 +29,11 @@ from .config_kinds import (
     Operation,
     TopicConfigs,
     check_alterations,
-    invalid_config,
     invalid_request,
     new_text,
     topic_entries,
 )
-from .topics import check_required_setting
+from .topics import check_required_setting, check_tiering, invalid_config
 
 LOGGER = ResourceType.BROKER_LOGGER
 
@@ -146,6 +145,10 @@ class ConfigAdmin:
                 for change in alterations
                 if (text := decided(present, change)) is not None or change.name in before
             ]
+            if resource_type == ResourceType.TOPIC:
+                check_tiering(
+                    image, self._view.given, name, {one.name: one.value for one in changes}
+                )
             records: list[MetadataRecord] = [*changes]
             for one in changes:
                 if one.name == MIN_ISR and one.value != before.get(MIN_ISR):

@@ -18,6 +18,8 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import find_key
+from flowlog.broker.config.layers import BrokerLayers, topic_values
+from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE, TOPIC_ENABLE, check_tiered_topic
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import (
@@ -128,8 +130,37 @@ def check_configs(configs: Mapping[str, str | None]) -> None:
                 raise ConfigError(f"{name}: null is not a value")
             key.validate(text)
         except ConfigError as error:
-            message = f"{error}; {error.hint}" if error.hint else str(error)
-            raise KafkaError(ErrorCode.invalid_config, message) from None
+            raise invalid_config(error) from None
+
+
+def check_tiering(
+    image: MetadataImage, given: BrokerConfig, topic: str, changes: Mapping[str, str | None]
+) -> None:
+    """Reject valid settings that do not fit together in a tiered topic. None resets a setting.
+
+    Raises:
+        KafkaError: INVALID_CONFIG.
+    """
+    before = image.overrides(ResourceType.TOPIC, topic)
+    if TOPIC_ENABLE not in before and TOPIC_ENABLE not in changes:
+        return
+    after = {name: text for name, text in {**before, **changes}.items() if text is not None}
+    broker = BrokerLayers({}, image.overrides(ResourceType.BROKER, ""), given)
+    values = topic_values(after, broker)
+    try:
+        if values[TOPIC_ENABLE] and topic in INTERNAL_TOPICS:
+            raise ConfigError(f"{topic} cannot be tiered: the broker keeps its state there")
+        was_tiered = topic_values(before, broker)[TOPIC_ENABLE] is True
+        check_tiered_topic(values, was_tiered=was_tiered, has_store=given.boolean(SYSTEM_ENABLE))
+    except ConfigError as error:
+        raise invalid_config(error) from None
+
+
+def invalid_config(error: ConfigError) -> KafkaError:
+    """Convert a `ConfigError` to INVALID_CONFIG for the client."""
+    return KafkaError(
+        ErrorCode.invalid_config, f"{error}; {error.hint}" if error.hint else str(error)
+    )
 
 
 def check_required_setting(topic: str, name: str, text: str | None) -> None:
@@ -356,6 +387,7 @@ class TopicAdmin:
                     if other := taken.get(metric_name(new_topic.name)):
                         raise _collision(new_topic.name, other)
                     made = decide_topic(image, new_topic, defaults, uuid4())
+                    check_tiering(image, self._config, new_topic.name, new_topic.configs)
                     created = _describe(new_topic.name, made)
                     is_counted = not (validate_only or new_topic.is_internal)
                     if admit is not None and is_counted:

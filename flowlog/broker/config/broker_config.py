@@ -20,6 +20,7 @@ from .listeners import (
     endpoints,
     read_listeners,
 )
+from .tiering_keys import STORE_URL, SYSTEM_ENABLE
 from .translation import translate
 
 OUTRANKED_BY: Final[Mapping[str, tuple[str, ...]]] = {
@@ -69,6 +70,8 @@ class BrokerConfig:
     def _derived(self, name: str) -> str | None:
         if name == "log.flush.interval.messages" and self.properties.get("durability") == "fsync":
             return "1"
+        if name == SYSTEM_ENABLE and self.string(STORE_URL):
+            return "true"
         if name == "log.retention.ms":
             for key, unit_ms in (
                 ("log.retention.minutes", 60_000),

@@ -11,6 +11,7 @@ from typing import Final
 from .acl_keys import ACL_KEYS
 from .keys import INT_MAX, LONG_MAX, ConfigKey, ConfigType, table
 from .security_keys import SECURITY_KEYS
+from .tiering_keys import TIERING_KEYS
 from .topic_keys import TOPIC_KEYS
 
 
@@ -718,5 +719,13 @@ _OWN = [
 ]
 
 BROKER_KEYS: Final[Mapping[str, ConfigKey]] = table(
-    [*_OWN, *SECURITY_KEYS, *ACL_KEYS, *TRANSACTION_KEYS, *SHARE_KEYS, *_topic_defaults()]
+    [
+        *_OWN,
+        *SECURITY_KEYS,
+        *ACL_KEYS,
+        *TRANSACTION_KEYS,
+        *SHARE_KEYS,
+        *TIERING_KEYS,
+        *_topic_defaults(),
+    ]
 )

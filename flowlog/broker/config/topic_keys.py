@@ -120,7 +120,8 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
                 f"local.retention.{unit}",
                 ConfigType.LONG,
                 "-2",
-                f"No effect without tiered storage: retention.{unit} applies.",
+                f"As retention.{unit}, for the part of a tiered topic that stays on disk; -2 for the"
+                " same value.",
                 low=-2,
                 broker_key=f"log.local.retention.{unit}",
             )
@@ -198,16 +199,23 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "No effect: segments grow as they are written.",
             broker_key="log.preallocate",
         ),
-        *(
-            ConfigKey(name, ConfigType.BOOLEAN, "false", "No effect without tiered storage.")
-            for name in ("remote.log.copy.disable", "remote.log.delete.on.disable")
+        ConfigKey(
+            "remote.log.copy.disable",
+            ConfigType.BOOLEAN,
+            "false",
+            "Stops a tiered topic's uploads; its remote records can still be read.",
+        ),
+        ConfigKey(
+            "remote.log.delete.on.disable",
+            ConfigType.BOOLEAN,
+            "false",
+            "Allows turning remote.storage.enable off, which deletes the remote records.",
         ),
         ConfigKey(
             "remote.storage.enable",
             ConfigType.BOOLEAN,
             "false",
-            "Must be false: flowlog has no tiered storage.",
-            is_fixed=True,
+            "Whether closed segments are uploaded to the brokers' --remote-storage.",
         ),
         ConfigKey(
             "retention.bytes",

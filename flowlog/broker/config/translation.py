@@ -20,6 +20,7 @@ from .keys import find_key
 from .listener_translation import QUORUM, moved_listener, translate_listeners
 from .listeners import ADVERTISED, LISTENERS, PREFIX, words
 from .security_keys import MECHANISMS, PER_LISTENER, UNSET_IF_EMPTY
+from .tiering_keys import check_store
 from .unused_keys import IGNORED_KEYS, find_refused
 
 CLUSTER_HINT: Final = "name its nodes with --voters ID@HOST:PORT,... or --join HOST:PORT"
@@ -57,6 +58,7 @@ def translate(given: Mapping[str, str], overrides: Iterable[tuple[str, str]] = (
     _apply_alias(result, "broker.id", "node.id")
     _apply_alias(result, "log.dir", "log.dirs")
     _expand_home(result)
+    check_store(result.settings)
     roles = words(result.settings.get("process.roles", ""))
     if roles and "broker" not in roles:
         raise ConfigError(

@@ -14,21 +14,21 @@ from .broker_keys import BROKER_KEYS
 from .keys import ConfigKey, ConfigType, table
 
 _IGNORED_BECAUSE: Final = {
-    "flowlog has no tiered storage": """
+    "flowlog's tiered storage has no such setting": """
         follower.fetch.last.tiered.offset.enable remote.fetch.max.wait.ms
-        remote.list.offsets.request.timeout.ms remote.log.index.file.cache.total.size.bytes
-        remote.log.index.file.cache.ttl.ms remote.log.manager.copier.thread.pool.size
-        remote.log.manager.copy.max.bytes.per.second remote.log.manager.copy.quota.window.num
+        remote.log.index.file.cache.total.size.bytes
+        remote.log.index.file.cache.ttl.ms
+        remote.log.manager.copy.quota.window.num
         remote.log.manager.copy.quota.window.size.seconds
         remote.log.manager.expiration.thread.pool.size remote.log.manager.fetch.max.bytes.per.second
         remote.log.manager.fetch.quota.window.num remote.log.manager.fetch.quota.window.size.seconds
-        remote.log.manager.follower.thread.pool.size remote.log.manager.task.interval.ms
+        remote.log.manager.follower.thread.pool.size
         remote.log.manager.task.retry.backoff.max.ms remote.log.manager.task.retry.backoff.ms
         remote.log.manager.task.retry.jitter remote.log.manager.thread.pool.size
         remote.log.metadata.custom.metadata.max.bytes remote.log.metadata.manager.class.name
         remote.log.metadata.manager.class.path remote.log.metadata.manager.impl.prefix
         remote.log.metadata.manager.listener.name remote.log.reader.max.pending.tasks
-        remote.log.reader.threads remote.log.storage.manager.class.name
+        remote.log.storage.manager.class.name
         remote.log.storage.manager.class.path remote.log.storage.manager.impl.prefix
     """,
     "flowlog has no streams groups": """
@@ -163,9 +163,6 @@ REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "security.providers",
         ),
         *_refused("every data folder takes new partitions", "cordoned.log.dirs"),
-        *_refused(
-            "flowlog has no tiered storage", "remote.log.storage.system.enable", unless="false"
-        ),
         *_refused(
             "flowlog has no two-phase commit", "transaction.two.phase.commit.enable", unless="false"
         ),
