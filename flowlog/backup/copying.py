@@ -223,6 +223,11 @@ class LogCopier:
         code = ErrorCode(response.error_code or (rows[0].error_code if rows else 0))
         if code is ErrorCode.topic_authorization_failed:
             raise refusal(code, f"back up {log.name}", needs=[Permission("Read", "topic", "*")])
+        if rows and rows[0].error_message:  # It is about remote storage.
+            problem = f"{log.name}: {rows[0].error_message}"
+            if code is ErrorCode.corrupt_message:
+                raise FlowlogError(problem, code="BACKUP_FAILED")
+            raise DisturbedError(problem)
         if code is ErrorCode.corrupt_message:
             raise self._corrupt(f"a batch at or after offset {offset} is damaged")
         if code is ErrorCode.offset_out_of_range:

@@ -302,6 +302,7 @@ def _read_last_tags(
 _FIRST_LOG_START_VERSION: Final = 5
 _FIRST_PREFERRED_REPLICA_VERSION: Final = 11
 _FIRST_ENDPOINTS_VERSION: Final = 16
+_ERROR_MESSAGE_TAG: Final = 27_000
 
 _packed_int32: Final = Struct(">i").pack
 _start_v4: Final = Struct(">i").pack
@@ -332,6 +333,7 @@ class FetchPartitionResult(msgspec.Struct):
         diverging_epoch: epoch and end offset where a follower's log differs (KIP-595).
         current_leader: leader id and epoch, for a client that asked the wrong node (KIP-951).
         snapshot_id: end offset and epoch of the snapshot to fetch instead (KIP-630).
+        error_message: why remote storage cannot be read; a tagged field of flowlog's own.
     """
 
     index: int
@@ -345,6 +347,7 @@ class FetchPartitionResult(msgspec.Struct):
     diverging_epoch: tuple[int, int] | None = None
     current_leader: tuple[int, int] | None = None
     snapshot_id: tuple[int, int] | None = None
+    error_message: str = ""
 
 
 class FetchTopicResult(msgspec.Struct):
@@ -371,7 +374,13 @@ def write_fetch_response(
     """
     if version >= _FIRST_TOPIC_ID_VERSION and len(topics) == 1 and len(topics[0].partitions) == 1:
         row = topics[0].partitions[0]
-        has_tags = node_endpoints or row.diverging_epoch or row.current_leader or row.snapshot_id
+        has_tags = (
+            node_endpoints
+            or row.diverging_epoch
+            or row.current_leader
+            or row.snapshot_id
+            or row.error_message
+        )
         if type(row.records) is bytes and row.aborted_transactions is None and not has_tags:
             start = ONE_ROW_START.pack(
                 throttle_time_ms,
@@ -499,6 +508,9 @@ def _put_row_tags(out: bytearray, row: FetchPartitionResult) -> None:
         tags.append((1, _leader(*row.current_leader)))
     if row.snapshot_id is not None:
         tags.append((2, _snapshot(*row.snapshot_id)))
+    if row.error_message:
+        put_compact_string(text := bytearray(), row.error_message)
+        tags.append((_ERROR_MESSAGE_TAG, bytes(text)))
     out.append(len(tags))
     for tag, value in tags:
         put_tag(out, tag, value)

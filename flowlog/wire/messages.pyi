@@ -1771,7 +1771,8 @@ class fetch:
             aborted_transactions: Sequence[fetch.response.AbortedTransaction] | None
             preferred_read_replica: int
             records: Bytes | None
-            def __init__(self, *, partition_index: int = ..., error_code: int = ..., high_watermark: int = ..., last_stable_offset: int = ..., log_start_offset: int = ..., diverging_epoch: fetch.response.EpochEndOffset = ..., current_leader: fetch.response.LeaderIdAndEpoch = ..., snapshot_id: fetch.response.SnapshotId = ..., aborted_transactions: Sequence[fetch.response.AbortedTransaction] | None = ..., preferred_read_replica: int = ..., records: Bytes | None = ...) -> None: ...
+            error_message: str
+            def __init__(self, *, partition_index: int = ..., error_code: int = ..., high_watermark: int = ..., last_stable_offset: int = ..., log_start_offset: int = ..., diverging_epoch: fetch.response.EpochEndOffset = ..., current_leader: fetch.response.LeaderIdAndEpoch = ..., snapshot_id: fetch.response.SnapshotId = ..., aborted_transactions: Sequence[fetch.response.AbortedTransaction] | None = ..., preferred_read_replica: int = ..., records: Bytes | None = ..., error_message: str = ...) -> None: ...
         class FetchableTopicResponse:
             topic_id: UUID | None
             partitions: Sequence[fetch.response.PartitionData]
@@ -2180,7 +2181,8 @@ class list_offsets:
             waited_ms: int
             is_lower_bound: bool
             log_start_offset: int
-            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ..., log_start_offset: int = ...) -> None: ...
+            error_message: str
+            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ..., log_start_offset: int = ..., error_message: str = ...) -> None: ...
         class ListOffsetsTopicResponse:
             name: str
             partitions: Sequence[list_offsets.response.ListOffsetsPartitionResponse]

@@ -101,7 +101,9 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("waited_ms", "int64", 27_002, 0),
         _own("is_lower_bound", "bool", 27_003, False),
         _own("log_start_offset", "int64", 27_004, 0),
+        _own("error_message", "string", 27_005, ""),
     ),
+    "fetch.PartitionData": (_own("error_message", "string", 27_000, ""),),
     "DescribeLogDirsResult": (_own("set_aside", "bytes", 27_000, b""),),
     "DescribeLogDirsRequest": (
         _own("backup_question", "bytes", 27_000, b""),
@@ -119,14 +121,19 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("flowlog_epoch", "int32", 27_001, 0),
     ),
 }
-"""flowlog's own tagged fields, by struct. Kafka's tags start at 0.
+"""flowlog's own tagged fields, by struct, with its API if the name is common. Kafka's tags start at 0.
 
 See `unread`, `set_aside`, `stalled`, `backup`, `client.broker_versions` and `broker.raft.founding`.
 """
 
 
+def own_fields(api: str, struct: str) -> tuple[FieldSchema, ...]:
+    return OWN_FIELDS.get(struct) or OWN_FIELDS.get(f"{api}.{struct}", ())
+
+
 def _describe(kio_struct: Any) -> StructSchema:
-    own = OWN_FIELDS.get(kio_struct.__name__, ()) if kio_struct.__flexible__ else ()
+    api = kio_struct.__module__.split(".")[2]
+    own = own_fields(api, kio_struct.__name__) if kio_struct.__flexible__ else ()
     return StructSchema(
         name=kio_struct.__name__,
         version=kio_struct.__version__,

@@ -2,23 +2,76 @@
 
 import errno
 import os
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
+from crc32c import crc32c
 
 from flowlog.base.object_store import ObjectStoreError
 from flowlog.base.object_store.places import open_store
 from tests.servers.s3 import BUCKET, S3Server
 
 
+@pytest.fixture(scope="module")
+def server():
+    with S3Server() as running:
+        yield running
+
+
 @pytest.fixture(params=["folder", pytest.param("s3", marks=pytest.mark.servers)])
 def store(request, tmp_path):
-    with ExitStack() as stack:
-        place, settings = str(tmp_path / "new"), None
-        if request.param == "s3":
-            place, settings = f"s3://{BUCKET}/new", stack.enter_context(S3Server()).settings
-        yield stack.enter_context(closing(open_store(place, settings)))
+    place, settings = str(tmp_path / "new"), None
+    if request.param == "s3":
+        place, settings = (
+            f"s3://{BUCKET}/{tmp_path.name}",
+            request.getfixturevalue("server").settings,
+        )
+    with closing(open_store(place, settings, fails_fast=True)) as opened:
+        yield opened
+
+
+def test_an_upload_is_verified_and_read_in_ranges(store):
+    content = os.urandom(5_000_000)
+
+    def put(path, crc, pread=lambda size, at: content[at : at + size]):
+        store.put_verified(path, pread, size_bytes=len(content), crc=crc)
+
+    put("right", crc32c(content))
+    for start, size in (0, 1), (77, 4_500_000), (4_999_990, 100), (6_000_000, 1):
+        assert store.read_range("right", start, size) == content[start : start + size]
+    with pytest.raises(ObjectStoreError):
+        put("wrong", crc32c(content) ^ 1)
+    with pytest.raises(OSError, match="the disk"):
+        put("unread", 0, Mock(side_effect=OSError(errno.EIO, "the disk")))
+    with pytest.raises(FileNotFoundError):
+        store.read_range("wrong", 0, 1)
+
+
+@pytest.mark.servers
+def test_an_upload_is_read_back_if_the_server_ignores_checksums(server):
+    with closing(open_store(f"s3://{BUCKET}/unchecked", server.settings)) as store:
+        store._client.meta.events.register(
+            "provide-client-params.s3.PutObject",
+            lambda params, **_: params.__delitem__("ChecksumCRC32C"),
+        )
+        store.put_verified("one", lambda *_: b"1", size_bytes=1, crc=crc32c(b"1"))
+        with pytest.raises(ObjectStoreError, match="unchecked/two differs"):
+            store.put_verified("two", lambda *_: b"?", size_bytes=1, crc=crc32c(b"2"))
+
+
+def test_only_one_of_several_writers_replaces_a_version(store):
+    version = store.read_versioned("head")
+    with ThreadPoolExecutor(4) as pool:
+        for turn in range(10):
+            contents = [b"%d %d" % (turn, writer) for writer in range(4)]
+            results = pool.map(store.replace, ["head"] * 4, contents, [version] * 4)
+            (winner,) = (pair for pair in zip(contents, results, strict=True) if pair[1])
+            assert store.read_versioned("head") == winner
+            version = winner[1]
+    store.delete("head")
+    assert (store.replace("head", b"late", version), store.read_versioned("head")) == (None, None)
 
 
 def test_files_are_created_once_listed_moved_and_deleted(store):

@@ -36,6 +36,7 @@ BROKER_FILE = {
     "listeners": "PLAINTEXT://127.0.0.1:1",
     "advertised.listeners": "PLAINTEXT://127.0.0.1:1",
     "log.dirs": "file",
+    "remote.log.storage.url": "file",
     "controller.quorum.voters": "1@127.0.0.1:1",
     "num.partitions": "1",
 }
@@ -63,6 +64,7 @@ BROKER = {
     "--listen 127.0.0.1:2": lambda c: c.client_listeners[0].bound.port == 2,
     "--advertise 127.0.0.1:2": lambda c: c.client_listeners[0].advertised.port == 2,
     "--data-dir flag": lambda c: c.data_dirs == (Path("flag"),),
+    "--remote-storage flag": lambda c: c.string("remote.log.storage.url") == "flag",
     "--voters 2@127.0.0.1:2": lambda c: list(c.voters) == [2],
     "--join 127.0.0.1:2": lambda c: not c.voters,
     "--property num.partitions=2": lambda c: c.integer("num.partitions") == 2,

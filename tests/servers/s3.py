@@ -100,6 +100,17 @@ class S3Server:
                 missing_ok=True
             )
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None, "start it first"
+        return self._process.pid
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables with which boto3 finds this server."""
+        names = {"endpoint_url": "AWS_ENDPOINT_URL", "region_name": "AWS_DEFAULT_REGION"}
+        return {names.get(name, name.upper()): text for name, text in self.settings.items()}
+
     def keys(self, prefix: str) -> list[str]:
         """The objects whose keys begin so."""
         pages = self.client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix=prefix)

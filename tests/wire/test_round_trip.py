@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from flowlog.wire.codec import read_message, write_message
-from flowlog.wire.schema import OWN_FIELDS, Direction, kio_class
+from flowlog.wire.schema import Direction, kio_class, own_fields
 from tests.wire.kio_peer import kio_read, kio_write, to_kio
 from tests.wire.samples import MESSAGES, as_read, drawn, examples, filled, schemas
 
@@ -22,7 +22,8 @@ def _without_own_fields(value: Any) -> Any:
     if not dataclasses.is_dataclass(value):
         return value
     names = {field.name for field in dataclasses.fields(value)}
-    names -= {field.name for field in OWN_FIELDS.get(type(value).__name__, ())}
+    api = type(value).__module__.rpartition(".")[2]
+    names -= {field.name for field in own_fields(api, type(value).__name__)}
     return type(value)(**{name: _without_own_fields(getattr(value, name)) for name in names})
 
 

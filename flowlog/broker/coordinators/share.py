@@ -25,6 +25,7 @@ from flowlog.broker.share_partitions.persister import SharePersister
 from flowlog.broker.share_partitions.state.coordinator import PrunableLog, ShareStateCoordinator
 from flowlog.broker.share_partitions.state.shard import ShareStateConfig
 from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.tiering.reader import RemoteReader
 from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView
 
@@ -62,6 +63,7 @@ def share_partitions(
     configs: ConfigAdmin,
     states: SharePersister,
     clock: Clock,
+    remote: RemoteReader | None,
 ) -> SharePartitions:
     """The share partitions that this broker leads."""
     return SharePartitions(
@@ -70,6 +72,7 @@ def share_partitions(
         clock,
         settings=SettingsCache(image, configs, share_settings),
         sessions_max=config.integer("group.share.max.share.sessions"),
+        remote=remote,
     )
 
 

@@ -7,6 +7,7 @@ Byte limits are soft: the first batch of the first partition that has data comes
 A session names its partitions once and is answered with what changed (`FetchSession`).
 Some clients silently refetch a batch that they cannot decode. So a batch that is fetched twice is
 checked, and a corrupt one gets an error.
+Records in remote storage are served once they are in memory; the fetch waits for them as for new ones.
 Source: FetchRequest.json in apache/kafka.
 """
 
@@ -38,6 +39,7 @@ from flowlog.broker.replication.partition import READ_COMMITTED, Partition
 from flowlog.broker.storage.log_reader import NO_LIMIT
 from flowlog.broker.storage.segment.lookup import RangeCheck
 from flowlog.broker.storage.stored_records import StoredRecords
+from flowlog.broker.tiering.reader import Pending, RemoteReadError, RemoteRecords
 from flowlog.errors import KafkaError
 from flowlog.wire.fetch import (
     FetchPartition,
@@ -61,6 +63,8 @@ CHECK_MAX_BYTES: Final = 256 * 1024
 """More than this is checked in a thread before it is served: a millisecond or two of small batches."""
 READ_ALWAYS_BYTES: Final = 16 * 1024
 """Up to this much of a partition is read into memory, however large the response is."""
+REMOTE_READS: Final = 8
+"""Remote records are sent from memory, so a response has at most so many times `read_max_bytes`."""
 
 read_request = read_fetch_request
 
@@ -82,10 +86,12 @@ class Fetched(msgspec.Struct):
     error_code: int = 0
     partitions: list[Partition] = msgspec.field(default_factory=list)
     size_bytes: int = 0
-    is_urgent: bool = False  # an error or a divergence: no use in waiting for records
+    is_urgent: bool = False  # an error, a divergence or a backlog: no use in waiting for records
     to_check: list[tuple[Partition, RangeCheck]] = msgspec.field(default_factory=list)
     """What was left out because its checksums take too long to verify on the event loop."""
     served: list[Served] = msgspec.field(default_factory=list)
+    downloads: tuple[Pending, ...] = ()
+    remote_bytes: int = 0
     endpoints: Sequence[NodeEndpoint] = ()
     """The endpoints of the leaders that the rows name."""
     is_throttled: bool = False
@@ -196,7 +202,9 @@ async def _check_repeated(
                 )  # The first batch is enough.
             await partition.log.reader.check_records(records)
         except KafkaError as error:
-            row.error_code, row.records = error.error_code, b""
+            row.records = b""
+            if error.error_code is not ErrorCode.offset_moved_to_tiered_storage:  # Just now.
+                row.error_code = error.error_code
         else:
             context.client.fetched[partition] = ~offset
     return _changes(fetched, session)
@@ -239,6 +247,8 @@ def _park(
         request.min_bytes - fetched.size_bytes,
         reads_committed=request.isolation_level == READ_COMMITTED,
     )
+    for download in fetched.downloads:
+        download.waiters.append(parked.wake)
     return parked
 
 
@@ -294,6 +304,8 @@ def _read_partitions(
                 )
             except KafkaError as error:
                 row = FetchPartitionResult(wanted.index, error.error_code)
+                if isinstance(error, RemoteReadError):
+                    row.error_message = error.message
                 fetched.is_urgent = True
             except OSError as error:
                 logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
@@ -365,10 +377,28 @@ def _read(
     end_offset = partition.readable_end(request.isolation_level)
     if wanted.fetch_offset == end_offset or (room_bytes <= 0 and not is_first):
         return
-    records = partition.log.reader.maybe_read(
-        wanted.fetch_offset,
+    offset, max_bytes = wanted.fetch_offset, min(wanted.max_bytes, room_bytes)
+    tiering, log = context.services.tiering, partition.log
+    if tiering is not None and log.log_start_offset <= offset < log.local_start_offset:
+        found = tiering.reader.read(
+            log,
+            offset,
+            end_offset=end_offset,
+            max_bytes=min(max_bytes, REMOTE_READS * read_max_bytes - fetched.remote_bytes),
+            min_one_batch=is_first,
+        )
+        if isinstance(found, Pending):
+            fetched.downloads += (found,)
+            return
+        if found.records:
+            _serve_remote(Served(partition, offset, found.records, row), found, fetched)
+        if found.records or found.next_offset < log.local_start_offset:
+            return
+        offset = found.next_offset  # Compaction left nothing up to the local start.
+    records = log.reader.maybe_read(
+        offset,
         end_offset=end_offset,
-        max_bytes=min(wanted.max_bytes, room_bytes),
+        max_bytes=max_bytes,
         min_one_batch=is_first,
         check_max_bytes=check_max_bytes,
         read_max_bytes=max(read_max_bytes - fetched.size_bytes, READ_ALWAYS_BYTES),
@@ -379,10 +409,21 @@ def _read(
         return
     row.records = records if isinstance(records, bytes) else (records,)
     if request.isolation_level == READ_COMMITTED:
-        row.aborted_transactions = partition.aborted_transactions(wanted.fetch_offset, records)
+        row.aborted_transactions = partition.aborted_transactions(offset, records)
     if records:
-        fetched.served.append(Served(partition, wanted.fetch_offset, records, row))
+        fetched.served.append(Served(partition, offset, records, row))
         fetched.size_bytes += len(records)
+
+
+def _serve_remote(served: Served, found: RemoteRecords, fetched: Fetched) -> None:
+    row = served.row
+    row.records = found.records
+    if row.aborted_transactions is not None:
+        row.aborted_transactions = [(one.producer_id, one.first_offset) for one in found.aborted]
+    fetched.served.append(served)
+    fetched.size_bytes += len(found.records)
+    fetched.remote_bytes += len(found.records)
+    fetched.is_urgent = True
 
 
 def _diverges(partition: Partition, wanted: FetchPartition, row: FetchPartitionResult) -> bool:

@@ -22,6 +22,7 @@ from flowlog.broker.shard_runtime.runtime import COORDINATOR_AWAY
 from flowlog.broker.share_partitions.delivery.requests import Acquired, AcquireMode, Acquisition
 from flowlog.broker.storage.log_reader import NO_LIMIT
 from flowlog.broker.storage.segment.lookup import RangeCheck
+from flowlog.broker.tiering.reader import Pending
 from flowlog.errors import KafkaError
 
 from .partitions import SharePartitions, ShareSettings
@@ -68,6 +69,7 @@ class _Snapshot:
     live: list[SharePartitionRuntime] = field(default_factory=list)
     rows: dict[TopicPartition, SharedRecords] = field(default_factory=dict)  # errors alone
     size_bytes: int = 0  # what could be delivered
+    downloads: list[Pending] = field(default_factory=list)
 
 
 class ShareFetch:
@@ -104,7 +106,7 @@ class ShareFetch:
                     return [*snapshot.rows.values(), *rows]
                 await anyio.lowlevel.checkpoint()
                 continue  # the read had no deliverable records: look for more
-            await self._wait(snapshot.live, self._wanted.min_bytes - snapshot.size_bytes, left_ms)
+            await self._wait(snapshot, left_ms)
 
     @property
     def _must_end(self) -> bool:
@@ -129,7 +131,7 @@ class ShareFetch:
             live = self._service.find(SharePartitionKey(self._session.group_id, *wanted))
             if live is None:
                 return False
-            snapshot.size_bytes += self._readable_bytes(live)
+            snapshot.size_bytes += self._readable_bytes(live, snapshot)
             snapshot.live.append(live)
         except (KafkaError, OSError) as error:
             snapshot.rows[wanted] = self._failed(wanted, error)
@@ -143,21 +145,29 @@ class ShareFetch:
         else:
             self._add_partition(wanted, snapshot)
 
-    def _readable_bytes(self, live: SharePartitionRuntime) -> int:
+    def _readable_bytes(self, live: SharePartitionRuntime, snapshot: _Snapshot) -> int:
         offset = live.fetch_offset
         end_offset = live.partition.readable_end(self._settings.isolation_level)
         if offset >= end_offset or not live.can_acquire(self._settings.limits):
             return 0
-        return max(live.partition.log.segments.size_between(offset, end_offset), 1)
+        log, remote = live.partition.log, self._service.remote
+        if remote is None or not log.log_start_offset <= offset < log.local_start_offset:
+            return max(log.segments.size_between(offset, end_offset), 1)
+        found = remote.read(log, offset, end_offset=end_offset, max_bytes=0, min_one_batch=False)
+        if isinstance(found, Pending):
+            snapshot.downloads.append(found)
+            return 0
+        return self._wanted.min_bytes  # A backlog: no use in waiting for new records.
 
-    async def _wait(
-        self, partitions: Sequence[SharePartitionRuntime], missing_bytes: int, timeout_ms: int
-    ) -> None:
+    async def _wait(self, snapshot: _Snapshot, timeout_ms: int) -> None:
+        partitions, missing_bytes = snapshot.live, self._wanted.min_bytes - snapshot.size_bytes
         waiter = FetchWaiter(
             missing_bytes, reads_committed=self._settings.isolation_level == READ_COMMITTED
         )
         for live in partitions:
             live.watch(waiter)
+        for download in snapshot.downloads:
+            download.waiters.append(waiter.wake)
         self._session.on_closed = waiter.wake
         try:
             await waiter.wait(timeout_ms)
@@ -221,7 +231,10 @@ class ShareFetch:
             max_bytes=max_bytes,
             min_one_batch=is_first,
             check_max_bytes=check_max_bytes,
+            remote=self._service.remote,
         )
+        if isinstance(found, Pending):
+            return None
         if found is None or isinstance(found, RangeCheck):
             return found
         wanted = Acquisition(

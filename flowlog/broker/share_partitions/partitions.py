@@ -23,6 +23,7 @@ from flowlog.broker.shard_runtime.machine import DeadlineQueue
 from flowlog.broker.shard_runtime.shards import DeadlineTimer
 from flowlog.broker.share_partitions.delivery.requests import Limits
 from flowlog.broker.share_partitions.delivery.share_partition import SharePartition
+from flowlog.broker.tiering.reader import RemoteReader, look_up_timestamp
 
 from .persister import (
     UNINITIALIZED_START_OFFSET,
@@ -34,7 +35,9 @@ from .runtime import SharePartitionRuntime
 from .sessions import ShareSession, ShareSessions, TopicPartition
 
 
-async def starting_offset(partition: Partition, reset: ShareReset, now_ms: int) -> int:
+async def starting_offset(
+    partition: Partition, reset: ShareReset, now_ms: int, remote: RemoteReader | None = None
+) -> int:
     """The offset that share.auto.offset.reset means, at `now_ms` since 1970.
 
     If no record falls within a configured duration, the group starts at the high watermark.
@@ -46,7 +49,7 @@ async def starting_offset(partition: Partition, reset: ShareReset, now_ms: int) 
     if reset.kind is ResetKind.EARLIEST:
         return partition.log.log_start_offset
     if reset.kind is ResetKind.BY_DURATION:
-        found = await partition.log.reader.look_up_timestamp(now_ms - reset.duration_ms)
+        found = await look_up_timestamp(partition.log, now_ms - reset.duration_ms, remote)
         if found is not None and found.offset < partition.high_watermark:
             return found.offset
     partition.check_knows_committed()
@@ -89,7 +92,9 @@ class SharePartitions:
         *,
         settings: ShareSettingsSource = default_share_settings,
         sessions_max: int = 2000,
+        remote: RemoteReader | None = None,
     ) -> None:
+        self.remote = remote
         self.clock = clock
         self.settings = settings
         self.sessions = ShareSessions(sessions_max)
@@ -176,7 +181,7 @@ class SharePartitions:
     async def _begin(self, key: SharePartitionKey, partition: Partition, state_epoch: int) -> int:
         """Resolve the start offset and write it at once, so a restart does not change it."""
         reset = self.settings(key.group_id).reset
-        start_offset = await starting_offset(partition, reset, self.clock.now_ms())
+        start_offset = await starting_offset(partition, reset, self.clock.now_ms(), self.remote)
         update = ShareStateUpdate(
             state_epoch, partition.leader_epoch, start_offset, delivery_complete_count=0
         )

@@ -24,9 +24,11 @@ from flowlog.broker.share_partitions.delivery.requests import (
     Reading,
 )
 from flowlog.broker.share_partitions.delivery.share_partition import SharePartition
+from flowlog.broker.storage.log_reader import CHUNK_BYTES
 from flowlog.broker.storage.segment.aborted_transactions import AbortedTransaction
 from flowlog.broker.storage.segment.lookup import RangeCheck
 from flowlog.broker.storage.stored_records import StoredRecords
+from flowlog.broker.tiering.reader import Pending, RemoteReader
 from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView, iter_batches
 
@@ -68,10 +70,12 @@ def read(
     max_bytes: int,
     min_one_batch: bool,
     check_max_bytes: int,
-) -> ReadRecords | RangeCheck | None:
+    remote: RemoteReader | None = None,
+) -> ReadRecords | RangeCheck | Pending | None:
     """Read from `start_offset` on; None if there is no data or no batch fits.
 
     A `RangeCheck` has to be run first, in a thread: its checksums take too long here.
+    `Pending` records are on their way from remote storage.
 
     Raises:
         KafkaError: OFFSET_OUT_OF_RANGE, or CORRUPT_MESSAGE for a damaged log file.
@@ -80,8 +84,24 @@ def read(
     end_offset = partition.readable_end(isolation_level)
     if start_offset >= end_offset:
         return None
-    records = partition.log.reader.maybe_read(
-        start_offset,
+    log, offset = partition.log, start_offset
+    if remote is not None and log.log_start_offset <= offset < log.local_start_offset:
+        found = remote.read(
+            log,
+            offset,
+            end_offset=end_offset,
+            max_bytes=min(max_bytes, CHUNK_BYTES),
+            min_one_batch=min_one_batch,
+        )
+        if isinstance(found, Pending):
+            return found
+        if found.records:
+            is_committed = isolation_level == READ_COMMITTED
+            return interpret(found.records, start_offset, found.aborted if is_committed else ())
+        if (offset := found.next_offset) < log.local_start_offset:
+            return None
+    records = log.reader.maybe_read(
+        offset,
         end_offset=end_offset,
         max_bytes=max_bytes,
         min_one_batch=min_one_batch,
@@ -94,7 +114,7 @@ def read(
         return None
     aborted: Sequence[AbortedTransaction] = ()
     if isolation_level == READ_COMMITTED:
-        aborted = partition.log.reader.aborted_transactions(start_offset, end_offset)
+        aborted = log.reader.aborted_transactions(offset, end_offset)
     return interpret(records, start_offset, aborted)
 
 

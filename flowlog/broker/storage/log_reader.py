@@ -363,22 +363,28 @@ class LogReader:
             except NeedsThreadError as error:
                 batch = error.batch
             wanted_ms = batch.max_timestamp_ms if timestamp_ms is None else timestamp_ms
-            work = partial(
-                find_in_thread,
-                batch,
-                timestamp_ms,
-                start_offset,
-                max_decompressed_bytes=self._log.config.max_decompressed_bytes,
-            )
-            try:
-                found = await in_thread(work, self._environment)
-            except DISK_ERRORS as error:
-                raise self._errors.translate("look up a timestamp in", error) from error
+            found = await self.find_in_batch(batch, timestamp_ms, start_offset)
             if timestamp_ms is None:
                 latest = found = _later(latest, found)
             if found is not None and found.timestamp_ms >= wanted_ms:
                 return found
             start_offset = batch.next_offset
+
+    async def find_in_batch(
+        self, batch: RecordBatchView, timestamp_ms: int | None, start_offset: int
+    ) -> TimestampOffset | None:
+        """`find_inline` in a thread. Raises KafkaError if the batch cannot be decoded."""
+        work = partial(
+            find_in_thread,
+            batch,
+            timestamp_ms,
+            start_offset,
+            max_decompressed_bytes=self._log.config.max_decompressed_bytes,
+        )
+        try:
+            return await in_thread(work, self._environment)
+        except DISK_ERRORS as error:
+            raise self._errors.translate("look up a timestamp in", error) from error
 
     def find_offset_for_timestamp(
         self, timestamp_ms: int, start_offset: int = 0

@@ -1,20 +1,22 @@
 """What waits in a log behind a consumer's offset: how many records, and since when.
 
 Transaction markers and aborted records do not wait. Records of an open transaction do. Only batch
-headers are read, and only a bounded number: every offset behind those counts as a record.
+headers are read, and only a bounded number: every offset behind those counts as a record. So does every
+offset from one in remote storage on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
 from anyio.lowlevel import checkpoint
 
 from flowlog.broker.storage.files.environment import DISK_ERRORS
+from flowlog.broker.storage.segment.aborted_transactions import AbortedTransaction
 from flowlog.broker.storage.segment.lookup import find_batch
-from flowlog.records.batch import RecordBatchView
+from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.wire.unread import Unread
 
 from .append_times import AppendTime
@@ -40,6 +42,8 @@ async def unread_in(log: PartitionLog, offset: int, *, end_offset: int, now_ms: 
         offset = max(offset, log.log_start_offset)
         if offset >= end_offset:
             return NOTHING
+        if offset < log.local_start_offset:
+            break
         headers = _next_headers(log, offset, end_offset)
         if not headers:
             return NOTHING  # Compaction left nothing.
@@ -104,13 +108,20 @@ def _waiting(log: PartitionLog, headers: list[RecordBatchView]) -> list[RecordBa
     if not any(one.is_transactional for one in batches):
         return batches
     aborted = log.reader.aborted_transactions(batches[0].base_offset, batches[-1].next_offset)
-    return [
-        batch
-        for batch in batches
-        if not batch.is_transactional
-        or not any(
-            one.producer_id == batch.producer_id
-            and one.first_offset <= batch.base_offset <= one.last_offset
-            for one in aborted
-        )
-    ]
+    return [batch for batch in batches if not _is_aborted(batch, aborted)]
+
+
+def first_waiting(records: bytes, aborted: Sequence[AbortedTransaction]) -> int | None:
+    """The offset of the first of these batches with records that are not aborted."""
+    for batch in iter_batches(records):
+        if batch.record_count and not batch.is_control and not _is_aborted(batch, aborted):
+            return batch.base_offset
+    return None
+
+
+def _is_aborted(batch: RecordBatchView, aborted: Sequence[AbortedTransaction]) -> bool:
+    return batch.is_transactional and any(
+        one.producer_id == batch.producer_id
+        and one.first_offset <= batch.base_offset <= one.last_offset
+        for one in aborted
+    )

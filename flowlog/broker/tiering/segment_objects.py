@@ -13,7 +13,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
-from typing import Final, TypeVar
+from struct import Struct
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 from crc32c import crc32c
@@ -29,6 +30,7 @@ BLOCK_BYTES: Final = 256 * 1024
 """A block is larger only if it is a single batch."""
 MAGIC: Final = b"FLTS"
 VERSION: Final = 1
+_BLOCK: Final = Struct(">qqqI")
 
 T = TypeVar("T")
 
@@ -66,10 +68,9 @@ def unseal(store: ObjectStore, path: str, content: bytes, kind: type[T]) -> T:
         raise DamagedObjectError(store, path, f"is damaged: {error}") from None
 
 
-class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Whole batches at the positions `[start, end)`."""
+class Block(NamedTuple):
+    """Whole batches, from the block before up to the position `end`."""
 
-    start: int
     end: int
     next_offset: int
     max_timestamp_ms: int
@@ -84,7 +85,8 @@ class SegmentIndex(msgspec.Struct, frozen=True):
     """The objects' path without its ending. It shows if they were put in another's place."""
     base_offset: int
     next_offset: int
-    blocks: list[Block]
+    blocks: bytes
+    """Packed, which takes 112 KiB for a segment of 1 GiB."""
     aborted: list[AbortedTransaction]
     """Those that overlap the segment, wherever their markers are, in the order of the markers."""
     epochs: list[tuple[int, int]]
@@ -92,18 +94,51 @@ class SegmentIndex(msgspec.Struct, frozen=True):
     """The producer snapshot at `next_offset`."""
 
     @property
+    def block_count(self) -> int:
+        return len(self.blocks) // _BLOCK.size
+
+    @property
     def size_bytes(self) -> int:
-        return self.blocks[-1].end if self.blocks else 0
+        return self.block(self.block_count - 1).end
 
     @property
     def max_timestamp_ms(self) -> int:
-        return max((block.max_timestamp_ms for block in self.blocks), default=NO_TIMESTAMP)
+        return max(self.block(number).max_timestamp_ms for number in range(-1, self.block_count))
 
-    def blocks_between(self, start_offset: int, end_offset: int) -> range:
-        """The numbers of the blocks that may hold offsets of `[start, end)`."""
-        key = attrgetter("next_offset")
-        stop = min(bisect_left(self.blocks, end_offset, key=key) + 1, len(self.blocks))
-        return range(bisect_right(self.blocks, start_offset, key=key), stop)
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate of what this index takes."""
+        tuple_count = len(self.aborted) + len(self.epochs)
+        return 1000 + len(self.blocks) + len(self.producers) + 220 * tuple_count
+
+    def block(self, number: int) -> Block:
+        """Number -1 is an empty block before the first."""
+        if number < 0:
+            return Block(0, self.base_offset, NO_TIMESTAMP, 0)
+        return Block(*_BLOCK.unpack_from(self.blocks, number * _BLOCK.size))
+
+    def blocks_between(self, start_offset: int, end_offset: int, max_bytes: int) -> range:
+        """The numbers of the first blocks for `[start, end)`. The very first may exceed the limit."""
+        first = self._number_of(start_offset)
+        numbers = range(first, min(self._number_of(end_offset - 1) + 1, self.block_count))
+        limit = self.block(first - 1).end + max_bytes
+        return numbers[: max(1, bisect_right(numbers, limit, key=lambda n: self.block(n).end))]
+
+    def offset_for_time(self, timestamp_ms: int, start_offset: int) -> int | None:
+        """Where to look, from `start_offset` on, for that timestamp or a later one."""
+        for number in range(self._number_of(start_offset), self.block_count):
+            if self.block(number).max_timestamp_ms >= timestamp_ms:
+                return max(start_offset, self.block(number - 1).next_offset)
+        return None
+
+    def aborted_between(self, start_offset: int, end_offset: int) -> list[AbortedTransaction]:
+        first = bisect_left(self.aborted, start_offset, key=attrgetter("last_offset"))
+        return [one for one in self.aborted[first:] if one.first_offset < end_offset]
+
+    def _number_of(self, offset: int) -> int:
+        return bisect_right(
+            range(self.block_count), offset, key=lambda n: self.block(n).next_offset
+        )
 
 
 def write_segment(
@@ -124,11 +159,10 @@ def write_segment(
         CorruptBatchError, OSError: the file is damaged, or cannot be read.
         ObjectStoreError: either object may exist nevertheless.
     """
-    blocks = list(
-        _checked_blocks(file, size_bytes, base_offset=base_offset, end_offset=next_offset)
-    )
-    index = SegmentIndex(stem, base_offset, next_offset, blocks, [*aborted], [*epochs], producers)
-    crc = blocks[-1].crc if blocks else 0
+    blocks = _checked_blocks(file, size_bytes, base_offset=base_offset, end_offset=next_offset)
+    packed = b"".join(_BLOCK.pack(*block) for block in blocks)
+    index = SegmentIndex(stem, base_offset, next_offset, packed, [*aborted], [*epochs], producers)
+    crc = index.block(index.block_count - 1).crc
     store.put_verified(stem + DATA, file.pread, size_bytes=size_bytes, crc=crc)
     sealed = seal(index)
     store.put_verified(
@@ -160,7 +194,7 @@ def _checked_blocks(
         if not size:
             raise CorruptBatchError(f"the batch at position {start} is truncated")
         crc = crc32c(memoryview(data)[:size], crc)
-        yield Block(start, start + size, offset, max_timestamp_ms, crc)
+        yield Block(start + size, offset, max_timestamp_ms, crc)
         start += size
 
 
@@ -175,27 +209,23 @@ def read_index(store: ObjectStore, stem: str) -> SegmentIndex:
     return index
 
 
-def read_blocks(store: ObjectStore, index: SegmentIndex, numbers: range) -> list[memoryview]:
-    """Consecutive blocks, with one request. The list ends before a damaged one.
-
-    Raises:
-        ObjectStoreError: not even the first one can be read.
-    """
-    path, first, last = index.stem + DATA, index.blocks[numbers[0]], index.blocks[numbers[-1]]
-    before = index.blocks[numbers[0] - 1] if numbers[0] else Block(0, 0, index.base_offset, 0, 0)
+def read_blocks(
+    store: ObjectStore, index: SegmentIndex, numbers: range
+) -> list[tuple[int, memoryview]]:
+    """Each block's next offset and checked bytes, with one request. Raises ObjectStoreError."""
+    path, before = index.stem + DATA, index.block(numbers.start - 1)
+    start, end = before.end, index.block(numbers.stop - 1).end
     try:
-        data = memoryview(store.read_range(path, first.start, last.end - first.start))
+        data = memoryview(store.read_range(path, start, end - start) if numbers else b"")
     except FileNotFoundError:
         offsets = f"offsets {index.base_offset} to {index.next_offset - 1}"
         raise DamagedObjectError(store, path, f"is missing, with {offsets}") from None
     found = []
-    for block in index.blocks[numbers.start : numbers.stop]:
-        part = data[block.start - first.start : block.end - first.start]
-        if len(part) < block.end - block.start or crc32c(part, before.crc) != block.crc:
-            break
-        found.append(part)
+    for block in map(index.block, numbers):
+        part = data[before.end - start : block.end - start]
+        if len(part) < block.end - before.end or crc32c(part, before.crc) != block.crc:
+            offsets = f"offsets {before.next_offset} to {block.next_offset - 1}"
+            raise DamagedObjectError(store, path, f"is damaged at {offsets}")
+        found.append((block.next_offset, part))
         before = block
-    if not found:
-        offsets = f"offsets {before.next_offset} to {first.next_offset - 1}"
-        raise DamagedObjectError(store, path, f"is damaged at {offsets}")
     return found

@@ -12,6 +12,7 @@ cursor returns to the leader whenever the follower has no more. That request bri
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,7 +21,14 @@ from typing import Any, Final, Literal
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, refusal
+from flowlog.base.logs import RARELY
+from flowlog.client.errors import (
+    NOT_ALLOWED,
+    RECORDS_DAMAGED,
+    TOPIC_NOT_FOUND,
+    ClientError,
+    refusal,
+)
 from flowlog.client.permissions import Permission
 from flowlog.client.remedies import has_remedy
 from flowlog.records.committed import OldFormatError, read_committed
@@ -47,6 +55,8 @@ RACKLESS_S: Final = 30.0
 """After a follower has failed, the leaders serve for so long."""
 SHARE_MIN_BYTES: Final = 64 * 1024
 _FIRST_TOPIC_ID_VERSION: Final = 13
+
+log: Final = logging.getLogger("flowlog.client")
 
 Cause = Literal["out of range", "truncated", "recreated"]
 
@@ -322,7 +332,7 @@ class Fetching:
             if cursor is None:
                 pass
             elif row.error_code:
-                self._refuse(cursor, row.error_code, now_s)
+                self._refuse(cursor, row.error_code, now_s, row.error_message)
             elif row.diverging_epoch.end_offset >= 0 and cursor.replica is not None:
                 self._leave_follower(cursor, now_s)  # It may only be behind.
             elif row.diverging_epoch.end_offset >= 0:
@@ -373,13 +383,20 @@ class Fetching:
         elif data and is_first and not cursor.error:  # A broker never cuts that one (KIP-74).
             cursor.error = cursor.damage("the batch is cut short", offset)
 
-    def _refuse(self, cursor: Cursor, code: ErrorCode, now_s: float) -> None:
+    def _refuse(self, cursor: Cursor, code: ErrorCode, now_s: float, message: str = "") -> None:
+        """Only flowlog sends a `message`, and only about remote storage."""
         cursor.is_caught_up, cursor.retry_s = False, now_s + self._limits.backoff_s
         topic, number = cursor.part
-        error = refusal(code, f"read {topic}-{number}", needs=[Permission("Read", "topic", topic)])
+        error = refusal(
+            code, f"read {topic}-{number}", message, needs=[Permission("Read", "topic", topic)]
+        )
         if cursor.replica is not None:  # Only the leader's word counts.
             self._leave_follower(cursor, now_s)
+        elif message and code == ErrorCode.corrupt_message:
+            cursor.error = ClientError(str(error), code=RECORDS_DAMAGED)
         elif has_remedy(error.code):
+            if message:
+                log.warning("%s", error, extra=RARELY)
             self._brokers.recover(LeaderOf(topic, number), error.code)
         elif code == ErrorCode.offset_out_of_range:
             self._leave_range(cursor)

@@ -49,7 +49,6 @@ def test_kafkas_defaults_are_accepted_and_each_ignored_one_is_logged(caplog) -> 
         "listener.name.a.log.dirs",
         "principal.builder.class",
         "create.topic.policy.class.name",
-        "remote.log.storage.system.enable",
         "zookeeper.connect",
     ],
 )
@@ -75,7 +74,7 @@ def test_other_names_of_a_setting_apply(given: dict[str, str], name: str, text: 
 
 
 @pytest.mark.anyio
-async def test_a_topic_takes_all_of_kafkas_settings_but_tiered_storage() -> None:
+async def test_a_topic_takes_all_of_kafkas_settings() -> None:
     given = {**defaults("topic"), "internal.segment.bytes": "5000", "segment.jitter.ms": "9"}
     async with LocalBroker() as broker:
         node, topics = broker._server._node, broker._server._services.topics
