@@ -26,6 +26,7 @@ from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.config.listeners import Endpoint
+from flowlog.broker.config.tiering_keys import STORE_URL
 from flowlog.broker.controller.brokers import RESERVED_DIRECTORIES
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
@@ -94,6 +95,7 @@ from flowlog.errors import ConfigError, FlowlogError, StorageError
 
 if TYPE_CHECKING:
     from flowlog.broker.raft.quorum import Quorum
+    from flowlog.broker.tiering.service import Tiering
 
 SILENT_PRODUCERS: Final = 1_000_000
 """Ids to skip above those found in logs: a producer that has not written yet is in no log."""
@@ -127,6 +129,8 @@ class Node:
         self._last_log_config = LogConfig()
         self.quorum: Quorum | None = None
         """None: this broker alone keeps the metadata."""
+        self.tiering: Tiering | None = None
+        """None: this broker has no remote storage."""
         self._is_joining = bool(config.voters)
         if config.voters:
             self._join(clock)
@@ -176,6 +180,26 @@ class Node:
             min_isr=self._min_isr,
             needs_majority=self.config.string("durability") == "fsync",
         )
+
+    def open_tiering(self) -> Tiering | None:
+        """Set up remote storage without contacting it. Raises FlowlogError if it is needed and absent."""
+        if self.config.string(STORE_URL):
+            from flowlog.broker.tiering.service import Tiering
+
+            self.tiering = Tiering(
+                self.config,
+                self.controller.image,
+                self.partitions,
+                self.group_commit,
+                self.clock,
+                self.expiry,
+            )
+        elif tiered := [log.name for log in self.directory.all() if log.has_remote_part]:
+            raise ConfigError(
+                f"{len(tiered)} partition(s), such as {min(tiered)}, have records in remote storage",
+                hint="start with the same --remote-storage as before, even if it is unreachable",
+            )
+        return self.tiering
 
     def _min_isr(self, topic: str) -> int:
         value = self.configs.topic_values(topic)["min.insync.replicas"]

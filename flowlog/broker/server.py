@@ -169,6 +169,10 @@ class BrokerServer:
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
         stack.callback(lambda: node.close(self._cluster.membership.epoch if self._cluster else -1))
         stack.push_async_callback(node.group_commit.close)
+        if (tiering := node.open_tiering()) is not None:
+            stack.callback(tiering.close)
+            if node.quorum is None:
+                await tiering.refuse_foreign_store()
         node.controller.add_listener(self._disconnect_removed_users)
         if not self.config.boolean(START_ANEW):
             node.directory.check_anew_finished()
@@ -196,6 +200,8 @@ class BrokerServer:
         self._tasks.start_soon(self._coordinators.load_all)
         housekeeping = Housekeeping(node, self._connections, self._request_memory, self._clock)
         self._tasks.start_soon(housekeeping.run)
+        if tiering is not None:
+            self._tasks.start_soon(tiering.run)
         if self.config.boolean("log.cleaner.enable"):
             self._tasks.start_soon(LogCleaner(node, self._clock).run)
         if self._cluster is not None:
@@ -248,6 +254,9 @@ class BrokerServer:
         if not config.string("cluster.id"):
             self._tasks.start_soon(agree_on_id, quorum, config.text(VOTERS) or "", adopt)
         await quorum.wait_caught_up()
+        if node.tiering is not None:  # Only now is the cluster's id final.
+            await node.tiering.refuse_foreign_store()
+            cluster.fetcher.find_remote_part = node.tiering.find_remote_part
         node.open_partitions()
         self._serve_all(node, topics)
         for_nodes.rate_limits = self._services.rate_limits  # Open connections keep `for_nodes`.
@@ -307,6 +316,7 @@ class BrokerServer:
             fetch_max_wait_ms=_fetch_max_wait_ms(config),
             request_memory=self._request_memory,
             backups=node.backups,
+            tiering=node.tiering,
             transaction_gate=coordinators.transactions
             if self._cluster is None or coordinators.transactions is None
             else ClusterGate(self._cluster, coordinators.transactions),

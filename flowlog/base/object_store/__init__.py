@@ -88,6 +88,9 @@ class ObjectStore(Protocol):
     def delete(self, path: str, *, durably: bool = False) -> None:
         """Delete the file if it exists. Unless `durably`, a power cut may bring it back."""
 
+    def delete_empty_folder(self, path: str) -> None:
+        """Does nothing if it has files, or does not exist."""
+
     def locked(self) -> AbstractContextManager[None]:
         """Keep out other writers that take the lock. Raises StoreBusyError."""
 

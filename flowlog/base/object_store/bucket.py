@@ -177,6 +177,9 @@ class BucketStore:
         with self._request(unless=("NoSuchKey",)):
             self._client.delete_object(**self._object(path))
 
+    def delete_empty_folder(self, path: str) -> None:
+        """On S3 a folder goes with its last object."""
+
     # The lock
 
     @contextmanager

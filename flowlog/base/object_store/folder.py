@@ -143,6 +143,10 @@ class FolderStore:
             if durably:
                 sync_folder((self._root / path).parent)
 
+    def delete_empty_folder(self, path: str) -> None:
+        with suppress(OSError):
+            (self._root / path).rmdir()
+
     @contextmanager
     def locked(self) -> Iterator[None]:
         with _named(self._root):

@@ -81,7 +81,7 @@ class LogCleaner:
         best: _Candidate | None = None
         for partition in self._node.partitions.local_replicas():
             log = partition.log
-            if log in done or not log.config.is_compacted:
+            if log in done or not log.config.is_compacted or log.has_remote_part:
                 continue
             dirty = self._due_range(partition)
             if dirty is not None and (best is None or _need(dirty) > _need(best.dirty)):

@@ -32,8 +32,8 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.peers import PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
-from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.errors import KafkaError
+from flowlog.broker.storage.partition_log import PartitionLog, RemotePart
+from flowlog.errors import FlowlogError, KafkaError
 from flowlog.records.batch import RecordBatchView
 from flowlog.wire import follower_fetch, messages
 from flowlog.wire.fetch import HIGH_WATERMARK_UNSUPPORTED, FetchPartitionResult
@@ -64,8 +64,12 @@ SOON_MS: Final = 20
 """The first pause after an error, which doubles: a new leader may not know yet that it leads."""
 STALLED_MS: Final = 3_000
 RECONNECT_S: Final = 0.2
-LATEST, EARLIEST = -1, -2
+LATEST, EARLIEST, EARLIEST_LOCAL = -1, -2, -4
 OUT_OF_RANGE: Final = ErrorCode.offset_out_of_range
+MOVED: Final = ErrorCode.offset_moved_to_tiered_storage
+
+FindRemotePart = Callable[[Followed, int], Awaitable[RemotePart]]
+"""For a replica and its leader's local start. Raises FlowlogError."""
 
 _turn_of: Final = attrgetter("turn")
 
@@ -87,7 +91,8 @@ class _Session:
     is_over: bool = False
     error: str = ""
     """Why a whole response was of no use."""
-    out_of_range: list[Followed] = field(default_factory=list)
+    out_of_range: list[tuple[Followed, int]] = field(default_factory=list)
+    """The replicas that end outside the leader's local log, each with its error code."""
 
 
 class ReplicaFetcher:
@@ -107,6 +112,8 @@ class ReplicaFetcher:
         response_bytes: int = MAX_BYTES,
         partition_bytes: int = PARTITION_BYTES,
     ) -> None:
+        self.find_remote_part: FindRemotePart | None = None
+        """None if this broker has no remote storage."""
         self._response_bytes = response_bytes
         self._partition_bytes = partition_bytes
         self._node_id = node_id
@@ -301,9 +308,13 @@ class ReplicaFetcher:
                 return False
             if session.error:
                 raise PeerError(f"{peer.address}: {session.error}")
-            for followed in session.out_of_range:
+            for followed, error_code in session.out_of_range:
                 try:
-                    if self._current(session, (followed.topic_id, followed.index)) is followed:
+                    if self._current(session, (followed.topic_id, followed.index)) is not followed:
+                        continue
+                    if error_code == MOVED:
+                        await self._handle_moved(peer, followed)
+                    else:
                         await self.handle_out_of_range(peer, followed)
                         followed.backoff_ms = 0
                 except PeerError:
@@ -350,8 +361,8 @@ class ReplicaFetcher:
             followed = self._current(session, (topic_id, row.index))
             if followed is None:  # That broker is no longer the leader.
                 session.is_over = True
-            elif row.error_code == OUT_OF_RANGE:
-                session.out_of_range.append(followed)
+            elif row.error_code and row.error_code in (OUT_OF_RANGE, MOVED):
+                session.out_of_range.append((followed, row.error_code))
                 session.is_over = True
             else:
                 try:
@@ -479,6 +490,38 @@ class ReplicaFetcher:
             self._partitions.fetch_again(followed, earliest)
         else:
             followed.restart_at(earliest)
+
+    async def _handle_moved(self, peer: Peer, followed: Followed) -> None:
+        """Skip the leader's remote part, in a task of its own: the store must delay no other replica."""
+        if self.find_remote_part is None:
+            raise KafkaError(MOVED, "its topic is tiered; start this broker with --remote-storage")
+        if not followed.waits_for_store:
+            start_offset = await self._list_offset(peer, followed, EARLIEST)
+            skipped = range(start_offset, await self._list_offset(peer, followed, EARLIEST_LOCAL))
+            if followed.log.log_end_offset not in skipped:
+                return
+            assert self._tasks is not None
+            followed.waits_for_store = True
+            self._tasks.start_soon(self._skip_remote_part, followed, followed.leader_epoch, skipped)
+        reason = followed.failure[1] if followed.failure else "it waits for remote storage"
+        raise KafkaError(MOVED, reason)
+
+    async def _skip_remote_part(self, followed: Followed, epoch: int, skipped: range) -> None:
+        assert self.find_remote_part is not None
+        try:
+            remote = await self.find_remote_part(followed, skipped.stop)
+            log, key = followed.log, (followed.topic_id, followed.index)
+            is_current = self._partitions.followed.get(key) is followed
+            if is_current and followed.leader_epoch == epoch and log.log_end_offset in skipped:
+                logger.info(
+                    "%s continues after its remote part, at %d", log.name, remote.end_offset
+                )
+                followed.restart_after(remote, log_start_offset=skipped.start)
+                followed.retry_ms = followed.backoff_ms = 0
+        except (FlowlogError, KafkaError, OSError) as error:
+            self._back_off(followed, error)
+        finally:
+            followed.waits_for_store = False
 
     async def _list_offset(self, peer: Peer, followed: Followed, timestamp: int) -> int:
         m = messages.list_offsets.request

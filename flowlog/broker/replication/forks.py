@@ -19,7 +19,11 @@ from flowlog.wire.fetch import FetchPartitionResult
 FetchAt = Callable[[RecordBatchView], Awaitable[FetchPartitionResult]]
 """Asks the leader for its batch at the offset and in the epoch of this one."""
 
-_NOT_COMPARABLE = (ErrorCode.offset_out_of_range, ErrorCode.corrupt_message)
+_NOT_COMPARABLE = (
+    ErrorCode.offset_out_of_range,
+    ErrorCode.offset_moved_to_tiered_storage,
+    ErrorCode.corrupt_message,
+)
 
 
 async def find_fork(log: PartitionLog, fetch_at: FetchAt) -> int | None:
@@ -33,7 +37,7 @@ async def find_fork(log: PartitionLog, fetch_at: FetchAt) -> int | None:
     other = _comparable(last, await fetch_at(last))
     if other is None or other.leader_epoch != last.leader_epoch or not _differ(last, other):
         return None
-    low, high = log.log_start_offset, last.base_offset
+    low, high = log.local_start_offset, last.base_offset
     while low < high:
         middle = (low + high) // 2
         own = _batch_at(log, middle)
@@ -67,13 +71,13 @@ def _comparable(own: RecordBatchView, row: FetchPartitionResult) -> RecordBatchV
         return None
     other = RecordBatchView(row.records)
     is_there = other.base_offset <= own.last_offset
-    return other if is_there and _is_as_written(own) and _is_as_written(other) else None
+    return other if is_there and is_as_written(own) and is_as_written(other) else None
 
 
 def _differ(own: RecordBatchView, other: RecordBatchView) -> bool:
     return (own.base_offset, own.crc) != (other.base_offset, other.crc)
 
 
-def _is_as_written(batch: RecordBatchView) -> bool:
+def is_as_written(batch: RecordBatchView) -> bool:
     """Whether compaction and salvage have left it alone."""
     return batch.record_count == batch.last_offset_delta + 1 and not batch.has_delete_horizon

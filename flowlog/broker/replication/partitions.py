@@ -35,7 +35,7 @@ from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
-from flowlog.broker.storage.partition_log import Cut, Keep, PartitionLog
+from flowlog.broker.storage.partition_log import Cut, Keep, PartitionLog, RemotePart
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records.batch import Buffer, CorruptBatchError, iter_batches
 
@@ -137,6 +137,8 @@ class Followed:
     """
     may_be_forked: bool = False
     """Its last batch must be compared with the leader's before it is fetched; see `forks`."""
+    waits_for_store: bool = False
+    """It ends before the leader's local start, and remote storage is asked where to continue."""
 
     @property
     def last_stable_offset(self) -> int:
@@ -163,6 +165,12 @@ class Followed:
         self.high_watermark = self.log.truncate_fully_and_start_at(offset)
         self.is_copy = False
         self.close_reader()
+
+    def restart_after(self, remote: RemotePart, *, log_start_offset: int) -> None:
+        """Discard all records, and continue after those in remote storage."""
+        self.close_reader()
+        self.log.restart_after(remote, log_start_offset=log_start_offset)
+        self.high_watermark, self.is_copy = remote.end_offset, False
 
     def would_skip_offsets(self, records: Buffer) -> bool:
         """Whether compaction has removed records between this log's end and that of `records`."""
@@ -268,7 +276,7 @@ class Partitions:
             is_compacted=log.config.is_compacted,
         )
         topic = self._image.topics_by_id.get(followed.topic_id)
-        lacked = range(max(end_offset, log.log_start_offset), log.log_end_offset)
+        lacked = range(max(end_offset, log.local_start_offset), log.log_end_offset)
         image = None if topic is None else topic.partitions[followed.index]
         if is_fork or (
             image
@@ -296,14 +304,14 @@ class Partitions:
         """Metadata that went back reaches a broker only as a snapshot: its log would be refused."""
         return (
             self._node_id not in image.isr
-            and log.log_start_offset < log.log_end_offset
+            and log.local_start_offset < log.log_end_offset
             and max(1, log.epochs.latest_epoch) <= image.unclean_epoch
         )
 
     def fetch_again(self, followed: Followed, offset: int) -> None:
         """Empty a follower, and hold its records until the leader has them. Raises OSError."""
         log = followed.log
-        if log.log_start_offset < log.log_end_offset:
+        if log.local_start_offset < log.log_end_offset:
             _note_high_watermark(followed)
             self.directories.keeper(log, is_reported=False)(Cut(0, 0, log.log_start_offset))
         followed.restart_at(offset)
@@ -552,7 +560,7 @@ class Partitions:
             now_ms = self._clock.monotonic_ms()
             _begin_epoch(log, image)
             replicas = Replicas(self._node_id, image, log.log_end_offset, now_ms)
-            high_watermark = max(followed.high_watermark if followed else 0, log.log_start_offset)
+            high_watermark = max(followed.high_watermark if followed else 0, log.local_start_offset)
         partition = Partition(
             topic.name,
             topic.topic_id,
@@ -573,7 +581,7 @@ class Partitions:
         followed = self.followed.get((topic.topic_id, image.index))
         if followed is None:
             log = self._log(topic, image)
-            high_watermark = log.log_start_offset if led is None else led.high_watermark
+            high_watermark = log.local_start_offset if led is None else led.high_watermark
             followed = Followed(topic.name, topic.topic_id, image.index, log, high_watermark)
             self.followed[topic.topic_id, image.index] = followed
         self._stop_leading(led)

@@ -71,6 +71,8 @@ NEXT_CLUSTER_ID: Final = "next.cluster.id"
 PAST_VOTERS: Final = "past.voter.ids"
 """The ids that `VOTERS` once had and no longer has, separated by commas."""
 META_VERSION: Final = "1"
+TIERED_META_VERSION: Final = "2"
+"""While a log has a remote part, which older releases would take for deleted."""
 CLEAN_MARKER: Final = ".kafka_cleanshutdown"
 NOT_CLOSED: Final = "-"
 NOT_KNOWN: Final = "-"
@@ -193,7 +195,8 @@ def open_identity(
         properties = new_identity(cluster_id=cluster_id, node_id=node_id)
         write_identity(files, directory, properties)
         return properties
-    _check(path, properties, "version", META_VERSION)
+    if properties.get("version") != TIERED_META_VERSION:
+        _check(path, properties, "version", META_VERSION)
     _check(path, properties, "node.id", str(node_id))
     if cluster_id is not None:
         _check(path, properties, "cluster.id", cluster_id)
@@ -219,7 +222,7 @@ def _mismatch_hint(key: str, found: str | None) -> str:
         return f"start with --node-id {found}, or with the data directory of this broker"
     if key == "cluster.id":
         return f"start with -X cluster.id={found}, or with the data directory of that cluster"
-    is_newer = (found or "").isdecimal() and int(found or 0) > int(META_VERSION)
+    is_newer = (found or "").isdecimal() and int(found or 0) > int(TIERED_META_VERSION)
     return f"it was written by {'a newer' if is_newer else 'another'} flowlog; start that one"
 
 
@@ -458,7 +461,7 @@ class LogCheckpoints:
         starts = {
             key: log.log_start_offset
             for key, log in logs.items()
-            if log.log_start_offset > log.segments[0].base_offset
+            if log.is_tiered or log.log_start_offset > log.segments[0].base_offset
         }
         watermarks = {key: log.checkpointed_high_watermark for key, log in logs.items()}
         for key, row in self._not_served(logs):

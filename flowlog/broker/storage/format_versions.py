@@ -35,7 +35,7 @@ _UNMARKED: Final = re.compile(rb"\Aversion (\d{1,4})\n"), 1
 """Version 1 of these files has no mark. Later ones begin with the line `version N`."""
 
 _TEXT_FORMATS: Final[Mapping[str, tuple[re.Pattern[bytes], int]]] = {
-    df.META_PROPERTIES: (re.compile(rb"(?m)^version=(\d{1,4})$"), int(df.META_VERSION)),
+    df.META_PROPERTIES: (re.compile(rb"(?m)^version=(\d{1,4})$"), int(df.TIERED_META_VERSION)),
     names.PARTITION_METADATA: (
         re.compile(rb"\Aversion: (\d{1,4})\n"),
         text_formats.METADATA_VERSION,

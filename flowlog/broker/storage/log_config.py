@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
 from flowlog.records.batch import Codec, RecordBatchView
@@ -10,6 +10,7 @@ from flowlog.records.validation import BatchLimits, RecordRules
 
 DAY_MS = 24 * 60 * 60 * 1000
 UNLIMITED = 2**63 - 1
+AS_RETENTION = -2
 USUAL_GZIP_LEVEL, USUAL_LZ4_LEVEL, USUAL_ZSTD_LEVEL = -1, 9, 3
 ZSTD_LEVEL_MAX = 19
 """Higher levels take a window above 8 MiB, which RFC 8878 allows a consumer to refuse."""
@@ -52,6 +53,31 @@ class LogConfig:
     max_decompressed_bytes: int = 100 * 1024 * 1024
     """Bound on what one batch may expand to where its records have to be read."""
     producer_id_expiration_ms: int = DAY_MS
+    remote_storage_enable: bool = False
+    local_retention_ms: int = AS_RETENTION
+    local_retention_bytes: int = AS_RETENTION
+    remote_log_copy_disable: bool = False
+    remote_log_delete_on_disable: bool = False
+
+    @cached_property
+    def local(self) -> LogConfig:
+        """These settings with the retention of a tiered log's local part."""
+        time_ms, size_bytes = self.local_retention_ms, self.local_retention_bytes
+        return replace(
+            self,
+            cleanup_policy=frozenset({"delete"}),
+            retention_ms=self.retention_ms if time_ms == AS_RETENTION else time_ms,
+            retention_bytes=self.retention_bytes if size_bytes == AS_RETENTION else size_bytes,
+        )
+
+    @cached_property
+    def uploads(self) -> bool:
+        return self.remote_storage_enable and not self.remote_log_copy_disable
+
+    @cached_property
+    def drops_remote_part(self) -> bool:
+        """Only on request: a topic whose settings were lost keeps its remote records."""
+        return self.remote_log_delete_on_disable and not self.remote_storage_enable
 
     @cached_property
     def takes_append_time(self) -> bool:
@@ -84,7 +110,7 @@ class LogConfig:
 
     @cached_property
     def is_compacted(self) -> bool:
-        return "compact" in self.cleanup_policy
+        return "compact" in self.cleanup_policy and not self.remote_storage_enable
 
     @cached_property
     def record_rules(self) -> RecordRules:

@@ -345,11 +345,21 @@ class LogDirectory:
         key = log.topic_id, log.partition
         log.before_truncation = self._before_truncation
         log.before_removal = self._written.forget
+        log.before_tiering = self._before_tiering
         self._logs[key] = log
         return log
 
     def _before_truncation(self, log: PartitionLog) -> None:
         self._note_cut((log.topic_id, log.partition))
+
+    def _before_tiering(self, _: PartitionLog) -> None:
+        self._set_version(df.TIERED_META_VERSION)
+        self._checkpoints.run(self._checkpoints.begin_log_starts(self._logs))
+
+    def _set_version(self, version: str) -> None:
+        if self._identity.get("version") != version:
+            df.write_identity(self.files, self.path, {**self._identity, "version": version})
+            self._identity["version"] = version
 
     def _note_cut(self, key: df.LogKey) -> None:
         """Rewrite checkpoints whose offsets for this log are too high. Raises StorageError."""
@@ -396,7 +406,7 @@ class LogDirectory:
             # It may be another partition's folder, of which this one's leader knows nothing.
             logger.warning("storage.stray: %s is kept", self.set_aside(*key))
             return
-        if log is None or log.log_start_offset < log.log_end_offset:
+        if log is None or log.local_start_offset < log.log_end_offset:
             if log is not None:
                 self._written.forget(log)
             try:
@@ -426,10 +436,7 @@ class LogDirectory:
             self._written.forget(log)
             log.drop_files()
             self._checkpoints.damaged[key] = _checkpointed(log)
-        if log is not None:
-            identity = PartitionMetadata(key[0], log.topic, key[1], log.log_id)
-        else:
-            identity = self.damaged.pop(key).identity
+        identity = self.damaged.pop(key).identity if log is None else log.identity
         self._logs.pop(key, None)
         self._note_stray(key, StrayLog(aside, identity))
         return aside
@@ -447,8 +454,7 @@ class LogDirectory:
             log.log_end_offset,
         )
         log.log_id = _new_log_id()
-        identity = PartitionMetadata(key[0], log.topic, key[1], log.log_id)
-        data = encode_partition_metadata(identity)
+        data = encode_partition_metadata(log.identity)
         replace_file(self.files, f"{log.directory}/{PARTITION_METADATA}", data)
 
     def written_to(self, key: df.LogKey) -> int:
@@ -459,8 +465,7 @@ class LogDirectory:
         """Stop serving a log, leaving its files untouched."""
         log = self._logs.pop((topic_id, partition))
         log.drop_files()
-        identity = PartitionMetadata(topic_id, log.topic, partition, log.log_id)
-        self.damaged[topic_id, partition] = DamagedLog(log.directory, identity, reason)
+        self.damaged[topic_id, partition] = DamagedLog(log.directory, log.identity, reason)
         self._checkpoints.damaged[topic_id, partition] = _checkpointed(log)
 
     def restore_stray(self, topic_id: uuid.UUID, partition: int) -> None:
@@ -689,6 +694,10 @@ class LogDirectory:
                 how = {key: log.closed_segments for key, log in self._logs.items() if log.has_files}
                 how |= dict.fromkeys((*self.damaged, *self.strays), df.NOT_CLOSED)
                 df.write_clean_marker(self.files, self.path, how)
+                if any(log.is_tiered for log in self._logs.values()):
+                    self._set_version(df.TIERED_META_VERSION)
+                elif not (self.damaged or self.strays):
+                    self._set_version(df.META_VERSION)
         finally:
             for log in self._logs.values():
                 log.drop_files()

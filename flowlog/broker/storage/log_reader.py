@@ -93,7 +93,8 @@ class LogReader:
             min_one_batch: the first batch comes whole even when it is larger (KIP-74).
 
         Raises:
-            KafkaError: OFFSET_OUT_OF_RANGE, or CORRUPT_MESSAGE for a damaged log file.
+            KafkaError: OFFSET_OUT_OF_RANGE, OFFSET_MOVED_TO_TIERED_STORAGE below the local start,
+                or CORRUPT_MESSAGE for a damaged log file.
             StorageError: disk I/O failed.
         """
         found = self.maybe_read(
@@ -294,6 +295,8 @@ class LogReader:
             return None
         active = self._segments.active
         is_tail = start_offset >= active.base_offset
+        if not is_tail and start_offset < log.local_start_offset:
+            raise KafkaError(ErrorCode.offset_moved_to_tiered_storage)
         for segment in (active,) if is_tail else self._segments.from_offset(start_offset):
             try:
                 found = slice_batches(

@@ -28,8 +28,18 @@ from flowlog.broker.storage.files.environment import (
     StorageEnvironment,
 )
 from flowlog.broker.storage.files.file_system import replace_file
-from flowlog.broker.storage.files.names import EPOCH_CHECKPOINT
-from flowlog.broker.storage.files.text_formats import PartitionMetadata, encode_epochs
+from flowlog.broker.storage.files.names import (
+    EPOCH_CHECKPOINT,
+    LOG,
+    PARTITION_METADATA,
+    REMOTE_PART,
+    file_name,
+)
+from flowlog.broker.storage.files.text_formats import (
+    PartitionMetadata,
+    encode_epochs,
+    encode_partition_metadata,
+)
 from flowlog.broker.storage.segment.extents import SHARED_BYTES_MIN
 from flowlog.broker.storage.segment.lookup import find_batch
 from flowlog.broker.storage.segment.segment import LogSegment
@@ -54,7 +64,7 @@ from .log_config import LogConfig
 from .log_flusher import Flushed, LogFlusher
 from .log_reader import LogReader
 from .lost_segments import ClosedSegment, encode_closed
-from .producer_snapshots import SnapshotStore, aborted_of, rebuild_producers
+from .producer_snapshots import SnapshotStore, aborted_of, ensure_snapshot, rebuild_producers
 from .producer_state import CachedBatch, ProducerStateTable
 from .record_reading import NeedsThreadError, conform_in_thread, conform_inline, in_thread
 from .segment_policy import Reason, SegmentFacts, deletable, must_roll
@@ -107,6 +117,15 @@ class Cut(NamedTuple):
         return self.segment == self.position == 0
 
 
+class RemotePart(NamedTuple):
+    """What a log must know of the records below `end_offset` to continue without them."""
+
+    end_offset: int
+    epochs: Sequence[tuple[int, int]]
+    producers: bytes
+    """The snapshot at `end_offset`."""
+
+
 Keep = Callable[[Cut], None]
 """Called before a truncation changes anything, to save the records. It may raise OSError."""
 
@@ -149,6 +168,9 @@ class PartitionLog:
         self.producers = producers
         self.snapshots = snapshots
         self.log_start_offset = log_start_offset
+        """Of both tiers, like `epochs`."""
+        self.is_tiered = identity.is_tiered
+        """Whether its files say that the first segment is not the log's start."""
         self.log_end_offset = segments.active.next_offset
         self.checkpointed_high_watermark = 0
         """Exclusive: records below it were committed. Replication sets it before a checkpoint."""
@@ -158,6 +180,8 @@ class PartitionLog:
         """Set by the log directory: makes recovery point and log start durable before a cut."""
         self.before_removal: Callable[[PartitionLog], None] = _nothing
         """Set by the log directory: called before the log's files are removed or truncated."""
+        self.before_tiering: Callable[[PartitionLog], None] = _nothing
+        """Set by the log directory: makes the log start durable, and keeps older releases out."""
         self.is_closed = False
         """Closed or deleted: further use raises instead of touching the files."""
         self.last_used_ms = now_ms
@@ -177,6 +201,21 @@ class PartitionLog:
 
     def __repr__(self) -> str:
         return f"<PartitionLog {self.name} {self.log_start_offset}..{self.log_end_offset}>"
+
+    @property
+    def identity(self) -> PartitionMetadata:
+        return PartitionMetadata(
+            self.topic_id, self.topic, self.partition, self.log_id, self.is_tiered
+        )
+
+    @property
+    def local_start_offset(self) -> int:
+        """Records from the log start up to here are only in remote storage."""
+        return max(self.log_start_offset, self.segments[0].base_offset)
+
+    @property
+    def has_remote_part(self) -> bool:
+        return self.is_tiered and self.log_start_offset < self.segments[0].base_offset
 
     @property
     def recovery_point(self) -> int:
@@ -617,13 +656,14 @@ class PartitionLog:
         """Remove every batch that reaches to `offset` or beyond; return the new log end offset.
 
         The end is less than `offset` when that lies inside a batch: batches are not split.
+        A log that is cut within its remote part becomes empty at its start.
         """
         self.check_open()
         if offset >= self.log_end_offset:
             self.epochs.truncate_from_end(self.log_end_offset)  # Drops an epoch with no records.
             return self.log_end_offset
         if offset < self.segments[0].base_offset and keep is None:
-            return self.truncate_fully_and_start_at(offset)
+            return self.truncate_fully_and_start_at(min(offset, self.log_start_offset))
         try:
             self._keep_and_cut(self._cut_at(offset), keep)
         except DISK_ERRORS as error:
@@ -656,6 +696,7 @@ class PartitionLog:
             self.segments.replace_all(LogSegment.create(self.directory, offset, self.environment))
             self.epochs.clear()
             self._after_cut(offset)
+            self._mark_tiered(False)
         except DISK_ERRORS as error:
             raise self.errors.translate("truncate", error) from error
         self.flusher.restart(offset)
@@ -701,12 +742,16 @@ class PartitionLog:
     def _keep_and_cut(self, cut: Cut, keep: Keep | None) -> None:
         if keep is not None:
             keep(cut)
-        if keep is not None and cut.takes_all:  # The files have second names now.
-            self.truncate_fully_and_start_at(cut.end_offset)
-        else:
+        if keep is None or not cut.takes_all:
             self._cut(*cut)
+        elif not self.has_remote_part:  # The files have second names now.
+            self.truncate_fully_and_start_at(cut.end_offset)
+        elif cut.end_offset < self.local_start_offset:
+            self.truncate_fully_and_start_at(min(cut.end_offset, self.log_start_offset))
+        else:
+            self._cut(0, 0, self.local_start_offset, is_linked=True)
 
-    def _cut(self, index: int, position: int, end_offset: int) -> None:
+    def _cut(self, index: int, position: int, end_offset: int, *, is_linked: bool = False) -> None:
         """Truncate the log at a position in one of its segments, in a crash-safe order."""
         segment = self.segments[index]
         if segment.transactions.has_any:
@@ -718,6 +763,11 @@ class PartitionLog:
             later.remove()
         if removed:  # Else a power cut could bring them back behind a gap.
             self.environment.files.sync_dir(self.directory)
+        if is_linked:  # It gets a new file, so that its second name keeps the records.
+            segment.indexes()
+            replace_file(self.environment.files, segment.log.path, b"")
+            segment.log.close()
+            segment.log = self.environment.pool.file(segment.log.path)
         segment.truncate(position, end_offset)
         self._after_cut(end_offset)
 
@@ -746,8 +796,78 @@ class PartitionLog:
         )
         self.producers.transactions.adopt_ended(before.transactions, end_offset=end_offset)
         self.segments.active.log.sync()
+        self._write_epochs()
+
+    def _write_epochs(self) -> None:
         epochs_path = f"{self.directory}/{EPOCH_CHECKPOINT}"
         replace_file(self.environment.files, epochs_path, encode_epochs(self.epochs.entries))
+
+    # Tiered storage
+
+    def delete_uploaded_segment(self) -> None:
+        """Delete the first segment, which is flushed and in remote storage. The log start stays."""
+        self.check_open()
+        self._health.check()
+        end_offset = self.segments[1].base_offset
+        assert end_offset <= self.recovery_point, (self, end_offset, self.recovery_point)
+        try:
+            ensure_snapshot(self.snapshots, self.segments, end_offset)
+            self._mark_tiered(True)
+            self._remove_first(1)
+        except DISK_ERRORS as error:
+            raise self.errors.translate("apply local retention to", error) from error
+
+    def restart_after(self, remote: RemotePart, *, log_start_offset: int) -> None:
+        """Drop everything, and continue after records that are in remote storage.
+
+        One rename moves the log's end. A crash before it leaves an empty log at its start.
+        """
+        files, offset = self.environment.files, remote.end_offset
+        self.truncate_fully_and_start_at(log_start_offset)
+        try:
+            self._mark_tiered(True)
+            self.snapshots.write_durably(offset, remote.producers)
+            for epoch, start_offset in remote.epochs:
+                self.epochs.assign(epoch, start_offset)
+            self._write_epochs()
+            self.segments.active.release_files()
+            files.rename(
+                self.segments.active.log.path, f"{self.directory}/{file_name(offset, LOG)}"
+            )
+            self.segments.replace_all(LogSegment.create(self.directory, offset, self.environment))
+            self._after_cut(offset)
+        except OSError as error:
+            self._health.take_offline(error)  # Only recovery can tell on which side it is.
+            raise self.errors.translate("restart", error) from error
+        self.flusher.restart(offset)
+
+    def drop_remote_part(self) -> None:
+        """Move the log start to the local start, durably."""
+        self.check_open()
+        self.delete_records_before(self.local_start_offset)
+        self.epochs.truncate_from_start(self.segments[0].base_offset)
+        try:
+            self._mark_tiered(False)
+        except OSError as error:
+            raise self.errors.translate("apply retention to", error) from error
+
+    def _mark_tiered(self, is_tiered: bool) -> None:
+        """Two files have the mark: without it the log start would jump, and remote records expire."""
+        if is_tiered == self.is_tiered:
+            return
+        files, mark = self.environment.files, f"{self.directory}/{REMOTE_PART}"
+        self.is_tiered = is_tiered
+        try:
+            if is_tiered:
+                self.before_tiering(self)
+                files.open(mark, create=True).close()
+            elif files.exists(mark):
+                files.remove(mark)
+            metadata = encode_partition_metadata(self.identity)
+            replace_file(files, f"{self.directory}/{PARTITION_METADATA}", metadata)
+        except OSError:
+            self.is_tiered = not is_tiered
+            raise
 
     # Deletion and segment replacement
 
@@ -770,13 +890,15 @@ class PartitionLog:
     def apply_retention(self, now_ms: int, high_watermark: int) -> int:
         """Delete the oldest segments that are too old, too many bytes, or below the log start.
 
-        Returns the number deleted. Nothing at or above the high watermark is deleted.
+        Returns the number deleted. Nothing at or above the high watermark is deleted. While the
+        log has a remote part, `tiering` applies its retention.
         """
-        if self.is_closed or self._health.failure is not None:
+        if self.is_closed or self._health.failure is not None or self.has_remote_part:
             return 0
         try:
+            self._mark_tiered(False)
             reasons = deletable(
-                map(_facts, self.segments),
+                map(facts_of, self.segments),
                 self.config,
                 now_ms=now_ms,
                 high_watermark=high_watermark,
@@ -806,13 +928,16 @@ class PartitionLog:
         if count == len(self.segments):
             self.roll()
         self.delete_records_before(self.segments[count].base_offset)
+        self._remove_first(count)
+
+    def _remove_first(self, count: int) -> None:
         self.before_removal(self)
         removed = self.segments.remove_first(count)
         self.flusher.note_removed(removed)
         for segment in removed:
             segment.remove()
         self.snapshots.remove_below(self.segments[0].base_offset)
-        self.epochs.truncate_from_start(self.segments[0].base_offset)
+        self.epochs.truncate_from_start(min(self.log_start_offset, self.segments[0].base_offset))
 
     def expire_producers(self, now_ms: int) -> int:
         """Expire idle producers; return how many."""
@@ -941,7 +1066,7 @@ def _read_marker(batch: RecordBatchView) -> EndTransactionMarker | None:
     return read_end_marker(batch) if batch.is_control and batch.has_producer_id else None
 
 
-def _facts(segment: LogSegment) -> SegmentFacts:
+def facts_of(segment: LogSegment) -> SegmentFacts:
     largest = None
     with suppress(CorruptBatchError):  # A damaged segment is as old as its file.
         largest = segment.largest_timestamp() if segment.size_bytes else None

@@ -15,7 +15,7 @@ from typing import Final
 
 from crc32c import crc32c
 
-from flowlog.broker.storage.files.file_system import FileSystem, read_file, write_file
+from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file, write_file
 from flowlog.broker.storage.files.names import PRODUCER_SNAPSHOT, file_name, parse
 from flowlog.broker.storage.segment.aborted_transactions import AbortedTransaction, TransactionIndex
 from flowlog.broker.storage.segment.batch_scan import read_batch, walk_headers
@@ -148,6 +148,13 @@ class SnapshotStore:
     def write(self, offset: int, table: ProducerStateTable) -> None:
         """Keep the state as of `offset`; not synced."""
         write_file(self._files, self.path(offset), encode_snapshot(table))
+        self._add(offset)
+
+    def write_durably(self, offset: int, snapshot: bytes) -> None:
+        replace_file(self._files, self.path(offset), snapshot)
+        self._add(offset)
+
+    def _add(self, offset: int) -> None:
         if offset not in self.offsets:
             self.offsets.append(offset)
             self.offsets.sort()
@@ -209,6 +216,17 @@ def rebuild_producers(
                 for entry in aborted:
                     on_aborted(segment, entry)
     return table
+
+
+def ensure_snapshot(store: SnapshotStore, segments: SegmentList, base_offset: int) -> bytes:
+    """The snapshot at the start of a segment. It is written again if recovery has dropped it."""
+    offset, table = store.newest(0, at_most=base_offset)
+    if offset < base_offset:
+        for segment in segments:
+            if offset < segment.next_offset <= base_offset and segment.size_bytes:
+                replay_segment(table, segment, segments, from_offset=offset, now_ms=0)
+        store.write_durably(base_offset, encode_snapshot(table))
+    return encode_snapshot(table)
 
 
 def rebuild_transactions(

@@ -32,6 +32,7 @@ from flowlog.broker.storage.files.names import (
     LOG,
     LOST,
     OFFSET_INDEX,
+    REMOTE_PART,
     SEGMENT_SUFFIXES,
     TRANSACTION_INDEX,
     file_name,
@@ -128,15 +129,21 @@ class LogRecovery:
         segments = self._load_segments(names)
         end_offset = segments.active.next_offset
         first_offset = segments[0].base_offset
-        log_start_offset = max(self._checkpointed.log_start_offset, first_offset)
+        log_start_offset = self._checkpointed.log_start_offset
+        if identity.is_tiered or REMOTE_PART in names:
+            identity = replace(identity, is_tiered=True)
+        else:
+            log_start_offset = max(log_start_offset, first_offset)
         self._check_end(end_offset, log_start_offset)
         if end_offset < log_start_offset:
             segments = self._start_over(segments, log_start_offset)
             end_offset = log_start_offset
         recovery_point = min(self._checkpointed.recovery_point, end_offset)
+        if identity.is_tiered:  # The snapshot there is durable, and cannot be rebuilt.
+            recovery_point = max(recovery_point, first_offset)
         snapshots = self._open_snapshots(names, end_offset, recovery_point)
         self._epochs.truncate_from_end(end_offset)
-        self._epochs.truncate_from_start(segments[0].base_offset)
+        self._epochs.truncate_from_start(min(log_start_offset, segments[0].base_offset))
         snapshots.keep({segment.base_offset for segment in segments})
         log = PartitionLog(
             self._directory,

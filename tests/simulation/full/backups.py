@@ -66,11 +66,12 @@ class Site:
     def _client(self) -> Client:
         return Client([broker.node_id for broker in self.brokers])
 
-    def create_topic(self, *replicas: int) -> None:
+    def create_topic(self, *replicas: int, settings: Mapping[str, str] = {}) -> None:
         self._replicas, m = replicas, messages.create_topics
         rows = (m.CreatableReplicaAssignment(partition_index=0, broker_ids=replicas),)
+        configs = tuple(m.CreatableTopicConfig(name=k, value=v) for k, v in settings.items())
         topic = m.CreatableTopic(
-            name=TOPIC, num_partitions=-1, replication_factor=-1, assignments=rows
+            name=TOPIC, num_partitions=-1, replication_factor=-1, assignments=rows, configs=configs
         )
         request = m.CreateTopicsRequest(topics=(topic,))
         self._call(self._client().call(None, CREATE_TOPICS, request, lambda r: r.topics[0]))

@@ -67,7 +67,7 @@ class Invariants:
     def check_batches(self, log: PartitionLog, start_offset: int, end_offset: int) -> None:
         """These offsets are committed, so they hold the same batches in every replica, for ever."""
         committed = self._committed[_id_of(log)]
-        for batch in log.reader.batches(max(start_offset, log.log_start_offset)):
+        for batch in log.reader.batches(max(start_offset, log.local_start_offset)):
             if batch.base_offset < end_offset:
                 found = batch.leader_epoch, batch.crc
                 is_same = committed.setdefault(batch.base_offset, found) == found

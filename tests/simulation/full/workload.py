@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import random
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -41,7 +41,8 @@ Place = tuple[int, int]
 class Workload:
     """All records and committed offsets are numbers from one counter."""
 
-    def __init__(self, node_ids: Sequence[int]) -> None:
+    def __init__(self, node_ids: Sequence[int], settings: Mapping[str, str] = {}) -> None:
+        self._settings = settings
         self.is_stopping = False
         self.progress = Counter[str]()
         self._node_ids = node_ids
@@ -59,18 +60,24 @@ class Workload:
     async def run(self) -> None:
         """Work until `is_stopping`, then check the final state."""
         client, m = Client(self._node_ids), messages.create_topics
-        topic = m.CreatableTopic(name=TOPIC, num_partitions=TRIMMED + 1, replication_factor=3)
+        configs = tuple(m.CreatableTopicConfig(name=k, value=v) for k, v in self._settings.items())
+        topic = m.CreatableTopic(
+            name=TOPIC, num_partitions=TRIMMED + 1, replication_factor=3, configs=configs
+        )
         request = m.CreateTopicsRequest(topics=(topic,))
         created = await client.call(None, CREATE_TOPICS, request, lambda r: r.topics[0])
         assert not created.error_code, created
-        await asyncio.gather(
+        await asyncio.gather(*self._jobs())
+        await self._check_outcome(client)
+
+    def _jobs(self) -> Sequence[Coroutine[Any, Any, None]]:
+        return (
             *map(self._produce, PARTITIONS),
             *map(self._read, PARTITIONS),
             *map(self._be_member, "ab"),
             self._transact(),
             self._trim(),
         )
-        await self._check_outcome(client)
 
     async def _pause(self) -> bool:
         await asyncio.sleep(random.random() ** 2)
@@ -88,14 +95,14 @@ class Workload:
             self._acknowledge({(partition, row.base_offset): number})
             self.progress[f"writes to {partition}"] += 1
 
-    async def _trim(self) -> None:
+    async def _trim(self, kept_max: int = 1) -> None:
         """Write and delete. Only the true leader acknowledges a write, and it names its log start."""
         client, m, deleted = Client(self._node_ids), messages.delete_records, 0
         while await self._pause():
             row = await _write(client, NOT_IDEMPOTENT, TRIMMED, 0, sequence=-1)
             assert not row.error_code, f"a write failed: {row}"
             assert row.log_start_offset >= deleted, f"records before {deleted} are back: {row}"
-            offset = row.base_offset + random.randint(0, 1)
+            offset = max(deleted, row.base_offset + 1 - kept_max + random.randint(0, kept_max))
             rows = (m.DeleteRecordsPartition(partition_index=TRIMMED, offset=offset),)
             topics = (m.DeleteRecordsTopic(name=TOPIC, partitions=rows),)
             request = m.DeleteRecordsRequest(topics=topics, timeout_ms=2_000)
@@ -227,7 +234,7 @@ class Workload:
             assert is_once, f"duplicated or torn: {number} is in partitions {found}"
         last = max(places.keys() - self._plain, default=-1)
         assert await _fetch_offset(client, TXN) == last, "offsets and records differ"
-        assert await _fetch_offset(client, MEMBERS) == max(self._committed_offsets)
+        assert await _fetch_offset(client, MEMBERS) == max(self._committed_offsets, default=-1)
 
 
 async def _init_producer(client: Client, name: str | None) -> Any:

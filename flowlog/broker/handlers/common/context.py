@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from flowlog.broker.security.login import Login
     from flowlog.broker.share_partitions.partitions import SharePartitions
     from flowlog.broker.share_partitions.state.coordinator import ShareStateCoordinator
+    from flowlog.broker.tiering.service import Tiering
     from flowlog.broker.transactions.coordinator import TransactionCoordinator
     from flowlog.broker.transactions.markers import MarkerPort
 
@@ -108,6 +109,8 @@ class Services:
     fetch_max_wait_ms: int
     request_memory: RequestMemory
     backups: BackupHolds = field(default_factory=BackupHolds)
+    tiering: Tiering | None = None
+    """None: this broker has no remote storage."""
     authorizer: Authorizer | None = None
     """None: every client may do everything."""
     cluster: Cluster | None = None

@@ -203,6 +203,8 @@ def note_fetch(
             return epoch, end_offset
     if not partition.log.log_start_offset <= wanted.fetch_offset <= partition.log.log_end_offset:
         raise KafkaError(ErrorCode.offset_out_of_range)
+    if partition.log.is_tiered and wanted.fetch_offset < partition.log.local_start_offset:
+        raise KafkaError(ErrorCode.offset_moved_to_tiered_storage)
     partition.on_replica_fetch(
         request.replica_id,
         wanted.fetch_offset,

@@ -184,7 +184,7 @@ def _describe(log: PartitionLog, path: str, start_offset: int) -> Aside:
         log.topic,
         log.topic_id,
         log.partition,
-        start_offset=max(start_offset, log.log_start_offset),
+        start_offset=max(start_offset, log.local_start_offset),
         end_offset=log.log_end_offset,
         high_watermark=log.checkpointed_high_watermark,
         epochs=log.epochs.entries,

@@ -16,6 +16,8 @@ LOST: Final = ".lost"
 SEGMENT_SUFFIXES: Final = (LOG, OFFSET_INDEX, TIME_INDEX, TRANSACTION_INDEX, LOST)
 EPOCH_CHECKPOINT: Final = "leader-epoch-checkpoint"
 PARTITION_METADATA: Final = "partition.metadata"
+REMOTE_PART: Final = "remote-part"
+"""An empty file: the log begins in remote storage, before its first segment."""
 CLUSTER_ID: Final = "cluster.id"
 """Stored next to the metadata log: the cluster it belongs to."""
 QUORUM_STATE: Final = "quorum-state"

@@ -22,7 +22,8 @@ from flowlog.errors import FlowlogError
 
 VERSION: Final = 1
 VERSION_WITHOUT_CHECKSUM: Final = 0
-METADATA_VERSION: Final = 0
+METADATA_VERSION: Final = 1
+"""Only a log with a remote part has it. All others have version 0."""
 CHECKSUM: Final = "checksum"
 LINES_MAX: Final = 10_000_000
 
@@ -43,6 +44,7 @@ class PartitionMetadata:
     partition: int
     log_id: str = ""
     """A random id, set at creation, that tells logs of one partition apart; "" if unknown."""
+    is_tiered: bool = False
 
 
 def encode_checkpoint(rows: Iterable[Iterable[object]]) -> bytes:
@@ -114,8 +116,9 @@ def decode_topic_id(text: str) -> uuid.UUID:
 
 def encode_partition_metadata(metadata: PartitionMetadata) -> bytes:
     """Kafka's two lines, and flowlog's own."""
+    version = METADATA_VERSION if metadata.is_tiered else 0
     text = (
-        f"version: {METADATA_VERSION}\ntopic_id: {encode_topic_id(metadata.topic_id)}\n"
+        f"version: {version}\ntopic_id: {encode_topic_id(metadata.topic_id)}\n"
         f"topic: {metadata.topic}\npartition: {metadata.partition}\n"
     )
     return (text + f"log_id: {metadata.log_id}\n" * bool(metadata.log_id)).encode()
@@ -130,6 +133,7 @@ def decode_partition_metadata(data: bytes) -> PartitionMetadata:
             pairs["topic"],
             int(pairs["partition"]),
             pairs.get("log_id", ""),
+            pairs.get("version") == str(METADATA_VERSION),
         )
     except (ValueError, KeyError):
         raise CorruptCheckpointError("partition.metadata is incomplete") from None

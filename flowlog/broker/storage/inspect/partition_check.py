@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from flowlog.broker.storage.epoch_cache import LeaderEpochCache
 from flowlog.broker.storage.files.file_system import DirEntry, ReadableFiles, read_file
 from flowlog.broker.storage.files.names import (
     CLUSTER_ID,
@@ -19,6 +20,7 @@ from flowlog.broker.storage.files.names import (
     PARTITION_METADATA,
     PRODUCER_SNAPSHOT,
     QUORUM_STATE,
+    REMOTE_PART,
     SEGMENT_SUFFIXES,
     SWAP,
     TRANSACTION_INDEX,
@@ -102,7 +104,7 @@ class PartitionCheck:
                 (FOLDER_STAMP, QUORUM_STATE, COMMITTED_OFFSET)
             ):
                 continue  # Belongs to the metadata log.
-            elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID) and (
+            elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID, REMOTE_PART) and (
                 parsed is None or parsed[1] not in PARTITION_SUFFIXES
             ):
                 yield Finding(path, None, "is not a partition file")
@@ -142,7 +144,12 @@ class PartitionCheck:
         yield from findings
 
     def _check_segments(self, bases: list[int]) -> Iterator[Finding]:
-        yield from self._check_start(bases)
+        if not self._files.exists(f"{self._directory}/{REMOTE_PART}"):
+            yield from self._check_start(bases)
+        elif bases and self._epochs:  # Only the local part is checked.
+            local = LeaderEpochCache(self._epochs)
+            local.truncate_from_start(bases[0])
+            self._epochs = list(local.entries)
         segments = SegmentCheck(self._files, self._directory, self._known, epochs=self._epochs)
         for base_offset in bases:
             is_growing = self._known.is_in_use and base_offset == bases[-1]

@@ -121,7 +121,7 @@ class DirectoryCheck:
         except CorruptCheckpointError as error:
             yield Finding(path, None, str(error))
             return
-        if properties.get("version") != df.META_VERSION:
+        if properties.get("version") not in (df.META_VERSION, df.TIERED_META_VERSION):
             yield Finding(path, None, f"version {properties.get('version')} is unknown")
         node_id = properties.get("node.id", "")
         if not (node_id.isascii() and node_id.isdecimal()):

@@ -1,0 +1,1 @@
+"""Tiered storage: old segments live in an object store (KIP-405)."""

@@ -1,0 +1,64 @@
+"""Which cluster may write and delete under a prefix. All functions here block."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+from flowlog.base.object_store import ObjectStore, ObjectStoreError
+
+from .head import TOPICS
+from .segment_objects import DamagedObjectError, seal, unseal
+
+OWNER: Final = "owner"
+
+
+class Owner(Struct, frozen=True):
+    cluster_id: str
+    generation: int = 0
+    """Counts takeovers. It outranks leader epochs, which a recovered cluster may repeat."""
+
+
+class ForeignStoreError(ObjectStoreError):
+    """The prefix is not this cluster's."""
+
+
+def check_owner(store: ObjectStore, cluster_id: str, *, may_claim: bool) -> Owner:
+    """Raise ObjectStoreError unless the prefix is this cluster's, or is unused and can be claimed."""
+    content = store.read_durable(OWNER)
+    if content is None:
+        is_used = bool(store.sizes(TOPICS))
+        if may_claim and not is_used and store.create(OWNER, seal(Owner(cluster_id))):
+            return Owner(cluster_id)
+        if (content := store.read_durable(OWNER)) is None:  # Or another broker was quicker.
+            if is_used:
+                raise DamagedObjectError(store, OWNER, "is missing")
+            raise ForeignStoreError(
+                f"{store.name} is empty, but this broker has records in remote storage",
+                hint="mount that store, or start with the same --remote-storage as before",
+            )
+    owner = unseal(store, OWNER, content, Owner)
+    if owner.cluster_id != cluster_id:
+        raise _foreign(store, owner, cluster_id)
+    return owner
+
+
+def take_over(store: ObjectStore, *, old_cluster_id: str, new_cluster_id: str) -> None:
+    """Give the prefix to a recovered cluster. It may be repeated. Raises ObjectStoreError."""
+    while (found := store.read_versioned(OWNER)) is not None:
+        owner = unseal(store, OWNER, found[0], Owner)
+        if owner.cluster_id == new_cluster_id:
+            return
+        if owner.cluster_id != old_cluster_id:
+            raise _foreign(store, owner, old_cluster_id)
+        store.replace(OWNER, seal(Owner(new_cluster_id, owner.generation + 1)), found[1])
+    raise DamagedObjectError(store, OWNER, "is missing")
+
+
+def _foreign(store: ObjectStore, owner: Owner, cluster_id: str) -> ForeignStoreError:
+    return ForeignStoreError(
+        f"{store.name} belongs to cluster {owner.cluster_id}, but this is cluster {cluster_id}",
+        hint="give each cluster a prefix of its own in --remote-storage",
+        is_lasting=True,
+    )

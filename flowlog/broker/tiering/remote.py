@@ -1,0 +1,101 @@
+"""`Remote`: what all partitions of a broker share: the store, threads, the upload rate and counters."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import anyio
+
+from flowlog.base.backoff import Backoff
+from flowlog.base.object_store import ObjectStore
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.storage.log_manager import LogManager
+
+from .ownership import Owner, check_owner
+from .threads import StoreThreads
+
+REQUEST_THREADS: Final = 8
+SWEEP_PAUSE_MAX_S: Final = 6 * 3600.0
+
+
+@dataclass(slots=True)
+class Counters:
+    """Since the broker started."""
+
+    uploaded_bytes: int = 0
+    uploaded_segment_count: int = 0
+    deleted_object_count: int = 0
+    error_count: int = 0
+
+
+class Remote:
+    """Its coroutines raise ObjectStoreError."""
+
+    def __init__(self, store: ObjectStore, config: BrokerConfig, directories: LogManager) -> None:
+        self.store = store
+        self.directories = directories
+        self.counters = Counters()
+        self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
+        self.owner: Owner | None = None
+        """None until the prefix was seen to be this cluster's."""
+        self.call = StoreThreads(REQUEST_THREADS).run
+        """For small requests, which must not queue behind uploads."""
+        count = config.integer("remote.log.manager.copier.thread.pool.size")
+        self._copiers, self._turns = StoreThreads(count), asyncio.Semaphore(count)
+        self._rate = config.integer("remote.log.manager.copy.max.bytes.per.second")
+        self._next_upload_s = 0.0
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a log on this broker has records only there."""
+        return any(log.has_remote_part for log in self.directories.all())
+
+    async def check_owner(self) -> Owner:
+        may_claim = self.owner is None and not self.is_needed
+        cluster_id = self.directories.cluster_id
+        owner = await self.call(partial(check_owner, self.store, cluster_id, may_claim=may_claim))
+        self.owner = owner
+        return owner
+
+    @asynccontextmanager
+    async def upload_turn(self, size_bytes: int) -> AsyncIterator[StoreThreads]:
+        """Wait until the number and the average rate of uploads allow one more."""
+        async with self._turns:
+            start_s = max(self._next_upload_s, anyio.current_time())
+            self._next_upload_s = start_s + size_bytes / self._rate
+            await anyio.sleep_until(start_s)
+            yield self._copiers
+
+    async def paths_in(self, folder: str) -> set[str]:
+        return {f"{folder}/{name}" for name in await self.call(self.store.sizes, folder)}
+
+    async def delete(self, paths: Iterable[str]) -> None:
+        for path in sorted(paths):
+            await self.call(self.store.delete, path)
+            self.counters.deleted_object_count += 1
+
+
+class SweepTimer:
+    """Sweeps repeat ever more rarely, because a failed write may still arrive at any later time."""
+
+    def __init__(self, interval_s: float) -> None:
+        self._backoff = Backoff(interval_s, max(interval_s, SWEEP_PAUSE_MAX_S))
+        self._pause_s = self._due_s = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        return anyio.current_time() >= self._due_s
+
+    def note_sweep(self) -> None:
+        self._pause_s = self._backoff.after(self._pause_s)
+        self._due_s = anyio.current_time() + self._pause_s
+
+    def restart(self) -> None:
+        """There may be unused objects: sweep within one interval."""
+        self._pause_s = 0.0
+        self._due_s = min(self._due_s, anyio.current_time() + self._backoff.first)

@@ -1,0 +1,308 @@
+"""The work for one replica in one leader epoch. All apply local retention; the leader does the rest."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import anyio
+from anyio.lowlevel import checkpoint
+from msgspec.structs import replace
+
+from flowlog.base.backoff import Backoff
+from flowlog.base.logs import RARELY
+from flowlog.broker.replication.partition import Partition
+from flowlog.broker.replication.partitions import Followed
+from flowlog.broker.storage.group_commit import GroupCommit
+from flowlog.broker.storage.partition_log import facts_of
+from flowlog.broker.storage.segment.segment import LogSegment
+from flowlog.broker.storage.segment_policy import deletable
+from flowlog.errors import FlowlogError, KafkaError
+from flowlog.records.batch import CorruptBatchError
+
+from . import decisions
+from .catalogue import Catalogue
+from .head import Head
+from .head_writer import HeadWriter
+from .ownership import ForeignStoreError
+from .remote import Remote
+from .upload import facts_from, upload
+
+TICK_S: Final = 1.0
+"""How soon a closed segment is noticed. That takes no request."""
+FAILURES: Final = (FlowlogError, KafkaError, OSError, CorruptBatchError)
+
+Duty = Callable[[], Awaitable[bool]]
+"""Returns whether more work may be waiting."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class TierStatus:
+    """A follower knows only the head that it read last."""
+
+    remote_end_offset: int
+    """Exclusive; -1 if nothing is uploaded, or the head is not loaded yet."""
+    remote_bytes: int
+    remote_segment_count: int
+    pending_bytes: int
+    """Of the closed segments that this broker has yet to upload."""
+    pending_segment_count: int
+    lag_ms: int
+    """How long the oldest of them has waited."""
+    aside_bytes: int
+    problem: str
+
+
+def describe(error: Exception) -> str:
+    return f"{error}; {hint}" if (hint := getattr(error, "hint", "")) else str(error)
+
+
+class ReplicaTask:
+    """A follower's task, and the base of the leader's."""
+
+    def __init__(
+        self,
+        replica: Partition | Followed,
+        catalogue: Catalogue,
+        remote: Remote,
+        group_commit: GroupCommit,
+        expiry_ms: Callable[[], int],
+    ) -> None:
+        self.replica, self.leader_epoch = replica, replica.leader_epoch
+        self.scope = anyio.CancelScope()
+        self._log, self._catalogue, self._remote = replica.log, catalogue, remote
+        self._group_commit, self._expiry_ms = group_commit, expiry_ms
+        self._backoff = Backoff(min(TICK_S, remote.interval_s), remote.interval_s)
+        self._problem = ""
+        self._next_roll_s = self._next_read_s = self._read_pause_s = 0.0
+        self._pending_since_s: dict[int, float] = {}
+        """By base offset."""
+
+    async def run(self) -> None:
+        """Run until `scope` is cancelled. A duty that fails does not hold up the others."""
+        with self.scope:
+            failure_count = 0
+            while True:
+                has_more, problem = False, ""
+                self._note_pending()
+                for duty in self._duties():
+                    try:
+                        has_more |= await duty()
+                    except FAILURES as error:
+                        problem = problem or describe(error)
+                        self._on_failure()
+                failure_count = failure_count + 1 if problem else 0
+                # One failure is usual around an election.
+                self._problem = problem if failure_count > 1 else ""
+                if self._problem:
+                    logger.error("tiering.stalled: %s: %s", self._log.name, problem, extra=RARELY)
+                await anyio.sleep(0 if has_more else self._backoff.pause(failure_count or 1))
+
+    def status(self) -> TierStatus:
+        head, pending = self._catalogue.head or Head(), self._note_pending()
+        now_s = anyio.current_time()
+        return TierStatus(
+            remote_end_offset=head.end_offset,
+            remote_bytes=head.size_bytes,
+            remote_segment_count=head.entry_count,
+            pending_bytes=sum(segment.size_bytes for segment in pending),
+            pending_segment_count=len(pending),
+            lag_ms=int(1000 * (now_s - min(self._pending_since_s.values(), default=now_s))),
+            aside_bytes=sum(page.size_bytes for page in head.aside),
+            problem=self._problem,
+        )
+
+    def _note_pending(self) -> list[LogSegment]:
+        log, pending = self._log, []
+        if isinstance(self.replica, Partition) and log.config.uploads:
+            offset = max(log.log_start_offset, (self._catalogue.head or Head()).end_offset)
+            pending = [s for s in log.segments.sealed() if s.next_offset > offset and s.size_bytes]
+        known, now_s = self._pending_since_s, anyio.current_time()
+        self._pending_since_s = {s.base_offset: known.get(s.base_offset, now_s) for s in pending}
+        return pending
+
+    def _duties(self) -> Iterator[Duty]:
+        yield self._turn_off
+        yield self._apply_local_retention
+
+    def _on_failure(self) -> None:
+        self._remote.counters.error_count += 1
+
+    async def _turn_off(self) -> bool:
+        """A follower asks the store, because tiering may be on again without its knowledge."""
+        log = self._log
+        if log.is_tiered and log.config.drops_remote_part:
+            head = Head()
+            if log.has_remote_part:
+                with suppress(ForeignStoreError):  # The store was lost.
+                    head = await self._catalogue.refresh()
+            if not head.entries or log.local_start_offset <= head.deleted_below:
+                log.drop_remote_part()
+        return False
+
+    async def _apply_local_retention(self) -> bool:
+        log = self._log
+        if not log.config.uploads or log.is_closed or not self._expired_end():
+            return False
+        if not any(segment.size_bytes for segment in log.segments.sealed()):
+            self._maybe_roll()
+            return False
+        if log.flusher.has_sealed:
+            await self._group_commit.flush_sealed(log)
+        copied_end = await self._copied_end()
+        end_offset = min(copied_end, self._expired_end(), log.recovery_point)
+        generation = log.flusher.generation
+        while len(log.segments) > 1 and log.segments[1].base_offset <= end_offset:
+            if log.flusher.generation != generation or not log.config.uploads:
+                break  # It was truncated, or tiering was turned off.
+            log.delete_uploaded_segment()
+            self._next_read_s = self._read_pause_s = 0.0
+            await checkpoint()  # requests go first
+        return False
+
+    def _expired_end(self) -> int:
+        """Where the segments beyond local retention end; 0 if there are none."""
+        log = self._log
+        log.check_open()
+        facts = [facts_of(segment) for segment in log.segments if segment.size_bytes]
+        reasons = deletable(
+            facts,
+            log.config.local,
+            now_ms=self._expiry_ms(),
+            high_watermark=self.replica.high_watermark,
+            log_start_offset=log.log_start_offset,
+        )
+        return facts[len(reasons) - 1].end_offset if reasons else 0
+
+    def _maybe_roll(self) -> None:
+        """Only once in an interval: records with old timestamps expire as they arrive."""
+        if anyio.current_time() >= self._next_roll_s and self._log.failure is None:
+            self._next_roll_s = anyio.current_time() + self._remote.interval_s
+            self._log.roll()
+
+    async def _copied_end(self) -> int:
+        """Ask the store, less often while that frees no segment."""
+        if anyio.current_time() < self._next_read_s:
+            return -1
+        head = await self._catalogue.refresh()
+        self._catalogue.check_written_by(head, self.leader_epoch)
+        if head.pages and self._log.log_end_offset < head.entries[0].end_offset:  # Far behind.
+            offset = self._log.segments[0].next_offset - 1
+            head = replace(head, entries=await self._catalogue.entries_around(head, offset))
+        self._read_pause_s = self._backoff.after(self._read_pause_s)
+        self._next_read_s = anyio.current_time() + self._read_pause_s
+        return decisions.copied_end(head, self._catalogue.local)
+
+
+class LeaderTask(ReplicaTask):
+    """Nothing acts on remote segments before the head is claimed."""
+
+    replica: Partition
+
+    async def run(self) -> None:
+        self._writer = HeadWriter(self.replica, self._catalogue, self._remote)
+        self._next_expiry_s = 0.0
+        await super().run()
+
+    def _duties(self) -> Iterator[Duty]:
+        yield self._turn_off
+        yield self._claim
+        for duty in (self._trim, self._expire, self._sweep, self._upload):
+            if self._writer.is_claimed and self.replica.is_led_here and not self._log.is_closed:
+                yield duty
+        yield self._apply_local_retention
+
+    def _on_failure(self) -> None:
+        super()._on_failure()
+        self._writer.sweeps.restart()
+
+    async def _copied_end(self) -> int:
+        if not self._writer.is_claimed:
+            return -1
+        return decisions.copied_end(self._writer.head, self._catalogue.local)
+
+    async def _turn_off(self) -> bool:
+        if self._log.is_tiered and self._log.config.drops_remote_part:
+            self._writer.check_leading()
+            self._log.drop_remote_part()
+            self.replica.wake_all()
+        return False
+
+    async def _claim(self) -> bool:
+        writer, log = self._writer, self._log
+        if not log.log_end_offset:  # An unused partition costs no request.
+            return False
+        must_clear = log.config.drops_remote_part and (writer.head.entries or writer.head.aside)
+        if must_clear or not writer.is_claimed:
+            writer.is_claimed = False
+            await writer.claim()
+        writer.check_complete()
+        self._move_start(decisions.available_from(writer.head, self._catalogue.local))
+        return False
+
+    def _move_start(self, offset: int) -> None:
+        self._writer.check_leading()
+        if (offset := min(offset, self.replica.high_watermark)) > self._log.log_start_offset:
+            self._log.delete_records_before(offset)
+            self.replica.wake_all()
+            logger.info(
+                "retention: %s: deleted records up to offset %d", self._log.name, offset - 1
+            )
+
+    async def _trim(self) -> bool:
+        """Objects go once no replica that could be elected starts before their end."""
+        offset, replicas = self._log.log_start_offset, self.replica.replicas
+        if offset <= self._writer.head.start_offset:
+            return False
+        if replicas is not None and not replicas.have_deleted(offset):
+            return False
+        if was_trimmed := await self._writer.trim(offset):
+            self._next_expiry_s = 0.0  # The next page may have expired too.
+        return was_trimmed
+
+    async def _expire(self) -> bool:
+        log, head = self._log, self._writer.head
+        is_bounded = max(log.config.retention_ms, log.config.retention_bytes) >= 0
+        if log.has_remote_part and is_bounded and anyio.current_time() >= self._next_expiry_s:
+            oldest = await self._catalogue.entries_around(head, 0)
+            self._writer.check_leading()
+            self._next_expiry_s = anyio.current_time() + self._remote.interval_s
+            later = (s for s in log.segments if s.next_offset > head.end_offset and s.size_bytes)
+            start_offset = decisions.retained_from(
+                oldest,
+                head,
+                [facts_from(segment, head.end_offset) for segment in later],
+                log.config,
+                now_ms=self._expiry_ms(),
+                high_watermark=self.replica.high_watermark,
+                log_start_offset=log.log_start_offset,
+            )
+            self._move_start(start_offset)
+        return False
+
+    async def _sweep(self) -> bool:
+        if self._writer.sweeps.is_due:
+            await self._writer.sweep()
+        return False
+
+    async def _upload(self) -> bool:
+        log = self._log
+        if log.config.uploads and log.flusher.has_sealed:
+            # Otherwise a power cut could leave a single replica shorter than its remote part.
+            await self._group_commit.flush_sealed(log)
+            self._writer.check_leading()
+        offsets = decisions.next_upload(
+            self._writer.head,
+            (s.next_offset for s in log.segments.sealed() if s.size_bytes or s.lost_bytes),
+            log_start_offset=log.log_start_offset,
+            last_stable_offset=min(self.replica.last_stable_offset, log.recovery_point),
+        )
+        if not (offsets and log.config.uploads and offsets.start >= log.local_start_offset):
+            return False
+        await upload(offsets, self._catalogue, self._writer, self._remote)
+        return True

@@ -1,0 +1,166 @@
+"""`Tiering`: a broker's tiered storage. It runs a task for each tiered replica, and deletes topics."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import Final
+
+import anyio
+from anyio.abc import TaskGroup
+
+from flowlog.base.backoff import Backoff
+from flowlog.base.clock import Clock, ExpiryTime
+from flowlog.base.logs import RARELY
+from flowlog.base.object_store import ObjectStoreError
+from flowlog.base.object_store.places import open_store
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.tiering_keys import STORE_URL
+from flowlog.broker.controller.image import MetadataImage
+from flowlog.broker.replication.partition import Partition
+from flowlog.broker.replication.partitions import Followed, Partitions
+from flowlog.broker.storage.files.names import parse_directory_name
+from flowlog.broker.storage.group_commit import GroupCommit
+from flowlog.broker.storage.partition_log import PartitionLog, RemotePart
+from flowlog.errors import ConfigError
+
+from .catalogue import Catalogue
+from .head import TOPICS
+from .ownership import ForeignStoreError
+from .remote import Remote, SweepTimer
+from .replica_task import TICK_S, LeaderTask, ReplicaTask, TierStatus, describe
+from .segment_objects import read_index
+
+START_WAIT_S: Final = 2.0
+
+logger = logging.getLogger(__name__)
+
+
+class Tiering:
+    """Runs from `run` until cancelled."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        image: MetadataImage,
+        partitions: Partitions,
+        group_commit: GroupCommit,
+        clock: Clock,
+        expiry: ExpiryTime,
+    ) -> None:
+        self.store = open_store(config.string(STORE_URL), is_private=True, fails_fast=True)
+        self._remote = Remote(self.store, config, partitions.directories)
+        self.counters = self._remote.counters
+        self.problem = ""
+        """Why the store as a whole cannot be used; empty if it can."""
+        self._node_id = config.integer("node.id")
+        self._image, self._partitions, self._group_commit = image, partitions, group_commit
+        self._expiry_ms = lambda: expiry.at(
+            now_ms=clock.now_ms(), monotonic_ms=clock.monotonic_ms()
+        )
+        self._tick_s = min(TICK_S, self._remote.interval_s)
+        self._catalogues: dict[PartitionLog, Catalogue] = {}
+        self._tasks: dict[PartitionLog, ReplicaTask] = {}
+
+    def close(self) -> None:
+        self.store.close()
+
+    def catalogue(self, log: PartitionLog) -> Catalogue:
+        if log not in self._catalogues:
+            self._catalogues[log] = Catalogue(log, self._remote)
+        return self._catalogues[log]
+
+    def status(self, log: PartitionLog) -> TierStatus | None:
+        """None if the log is not tiered."""
+        task = self._tasks.get(log)
+        return None if task is None or log.config.drops_remote_part else task.status()
+
+    async def refuse_foreign_store(self) -> None:
+        """Raise ConfigError if a store that no log here uses yet is another cluster's.
+
+        The start does not depend on an answer: each writer checks the owner itself.
+        """
+        if not self._remote.is_needed:
+            with anyio.move_on_after(START_WAIT_S), suppress(ObjectStoreError):
+                try:
+                    await self._remote.check_owner()
+                except ForeignStoreError as error:
+                    raise ConfigError(str(error), hint=error.hint) from None
+
+    async def find_remote_part(self, followed: Followed, local_start_offset: int) -> RemotePart:
+        """Where a follower can join its leader's local log. Raises ObjectStoreError."""
+        catalogue, offset = self.catalogue(followed.log), local_start_offset - 1
+        head = await catalogue.refresh()
+        catalogue.check_written_by(head, followed.leader_epoch)
+        while head.start_offset <= offset < head.end_offset:
+            entries = await catalogue.entries_around(head, offset)
+            entry = next(one for one in entries if one.end_offset > offset)
+            index = await self._remote.call(read_index, self.store, entry.stem)
+            offset = entry.end_offset
+            if producers := index.producers if index.next_offset == offset else entry.producers:
+                return RemotePart(offset, index.epochs, producers)
+        raise ObjectStoreError(
+            f"{self.store.name}/{catalogue.head_path} does not list offset {offset}"
+        )
+
+    async def run(self) -> None:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._watch_store)
+            while True:
+                self._follow_replicas(tasks)
+                await anyio.sleep(self._tick_s)
+
+    def _follow_replicas(self, tasks: TaskGroup) -> None:
+        wanted = {one.log: one for one in self._partitions.local_replicas() if _is_tiered(one.log)}
+        for log, task in list(self._tasks.items()):
+            if (
+                wanted.get(log) is not task.replica
+                or task.leader_epoch != task.replica.leader_epoch
+            ):
+                self._tasks.pop(log).scope.cancel()
+        self._catalogues = {log: one for log, one in self._catalogues.items() if log in wanted}
+        for log, replica in wanted.items():
+            if log not in self._tasks:
+                kind = LeaderTask if isinstance(replica, Partition) else ReplicaTask
+                self._tasks[log] = kind(
+                    replica, self.catalogue(log), self._remote, self._group_commit, self._expiry_ms
+                )
+                tasks.start_soon(self._tasks[log].run)
+
+    async def _watch_store(self) -> None:
+        """Check the owner at each interval. The live broker with the lowest id deletes topics."""
+        remote, image = self._remote, self._image
+        backoff = Backoff(self._tick_s, remote.interval_s)
+        seen, sweeps, next_check_s, failure_count = 0, SweepTimer(remote.interval_s), 0.0, 0
+        while True:
+            live = (one.node_id for one in image.brokers.values() if not one.is_fenced)
+            count = len(image.removed_topics) if min(live, default=-1) == self._node_id else 0
+            if count != seen:
+                seen, sweeps = count, SweepTimer(remote.interval_s)
+            must_sweep = count and sweeps.is_due
+            try:
+                if must_sweep or anyio.current_time() >= next_check_s:
+                    await remote.check_owner()
+                    next_check_s = anyio.current_time() + remote.interval_s
+                if must_sweep:
+                    await self._delete_removed_topics()
+                    sweeps.note_sweep()
+                self.problem, failure_count = "", 0
+            except ObjectStoreError as error:
+                self.problem, failure_count = describe(error), failure_count + 1
+                self.counters.error_count += 1
+                logger.error("tiering.store: %s", self.problem, extra=RARELY)
+            await anyio.sleep(backoff.pause(failure_count or 1))
+
+    async def _delete_removed_topics(self) -> None:
+        """Only on a recorded deletion: metadata that does not know a topic may have gone back."""
+        remote, image = self._remote, self._image
+        for folder in sorted(await remote.paths_in(TOPICS)):
+            key = parse_directory_name(folder.rpartition("/")[2])
+            if key and key[0] in image.removed_topics and key[0] not in image.vanished_topics:
+                await remote.delete(await remote.paths_in(folder))
+                await remote.call(self.store.delete_empty_folder, folder)
+
+
+def _is_tiered(log: PartitionLog) -> bool:
+    return log.config.remote_storage_enable or log.config.drops_remote_part or log.is_tiered
