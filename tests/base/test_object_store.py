@@ -46,19 +46,24 @@ def test_an_upload_is_verified_and_read_in_ranges(store):
     with pytest.raises(OSError, match="the disk"):
         put("unread", 0, Mock(side_effect=OSError(errno.EIO, "the disk")))
     with pytest.raises(FileNotFoundError):
-        store.read_range("wrong", 0, 1)
+        store.read_range("absent", 0, 1)
 
 
 @pytest.mark.servers
-def test_an_upload_is_read_back_if_the_server_ignores_checksums(server):
-    with closing(open_store(f"s3://{BUCKET}/unchecked", server.settings)) as store:
-        store._client.meta.events.register(
-            "provide-client-params.s3.PutObject",
-            lambda params, **_: params.__delitem__("ChecksumCRC32C"),
-        )
-        store.put_verified("one", lambda *_: b"1", size_bytes=1, crc=crc32c(b"1"))
-        with pytest.raises(ObjectStoreError, match="unchecked/two differs"):
-            store.put_verified("two", lambda *_: b"?", size_bytes=1, crc=crc32c(b"2"))
+def test_an_upload_is_not_read_back_if_the_server_confirms_its_checksum(server):
+    """SeaweedFS does not, so Amazon's header is added to its response."""
+
+    def confirm(response_dict, **_):
+        response_dict["headers"]["x-amz-checksum-crc32c"] = "4waSgw=="
+
+    with closing(open_store(f"s3://{BUCKET}/checked", server.settings)) as store:
+        store._uploader.meta.events.register("before-parse.s3.PutObject", confirm)
+        store.read = Mock(wraps=store.read)
+        for content in b"123456789", b"different":
+            store.put_verified(
+                content.decode(), Mock(return_value=content), size_bytes=9, crc=crc32c(content)
+            )
+        store.read.assert_called_once_with("different")
 
 
 def test_only_one_of_several_writers_replaces_a_version(store):

@@ -58,7 +58,11 @@ class BucketStore:
         )
         with self._request():  # The default session is not safe for threads.
             try:
-                self._client = boto3.Session().client("s3", config=config, **settings)
+                session = boto3.Session()
+                self._client = session.client("s3", config=config, **settings)
+                # A verified upload has its own checksum. SHA-256 would cost more than all the rest.
+                unsigned = config.merge(Config(s3={"payload_signing_enabled": False}))
+                self._uploader = session.client("s3", config=unsigned, **settings)
             except BotoCoreError:
                 raise
             except ValueError:  # Its text repeats the URL, which may hold a password.
@@ -68,6 +72,7 @@ class BucketStore:
 
     def close(self) -> None:
         self._client.close()
+        self._uploader.close()
 
     def upload(self, path: str) -> _ObjectUpload:
         return _ObjectUpload(self, path)
@@ -90,7 +95,7 @@ class BucketStore:
         checksum, body = b64encode(crc.to_bytes(4)).decode(), _StreamedBody(pread, size_bytes)
         try:
             with self._request():
-                response = self._client.put_object(
+                response = self._uploader.put_object(
                     **self._object(path),
                     Body=body,
                     ContentLength=size_bytes,

@@ -64,7 +64,10 @@ class Coordinators:
 
             lookup = CoordinatorLookup(cluster, self.share_states)
             states = ClusterShareStates(lookup, partition_exists(image))
-        self.shares = share_partitions(config, image, partitions, node.configs, states, clock)
+        remote = None if node.tiering is None else node.tiering.reader
+        self.shares = share_partitions(
+            config, image, partitions, node.configs, states, clock, remote
+        )
         self.share_states.add_reset_listener(self.shares.on_reset)
         self.groups = GroupCoordinator(
             group_config(config),

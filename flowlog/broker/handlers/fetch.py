@@ -305,7 +305,7 @@ def _read_partitions(
             except KafkaError as error:
                 row = FetchPartitionResult(wanted.index, error.error_code)
                 if isinstance(error, RemoteReadError):
-                    row.error_message = error.message
+                    row.error_message = error.message or ""
                 fetched.is_urgent = True
             except OSError as error:
                 logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)

@@ -132,7 +132,7 @@ async def _answer(row: Any, topic: str, query: Any, request: Any, context: Reque
         if error.error_code is ErrorCode.offset_not_available and context.version < 5:
             row.error_code = ErrorCode.leader_not_available
         if isinstance(error, RemoteReadError):
-            row.error_message = error.message
+            row.error_message = error.message or ""
     else:
         row.error_code = ErrorCode.none
         row.offset, row.timestamp, row.leader_epoch = found

@@ -88,12 +88,12 @@ class Downloads:
         return self._tasks[key]
 
     @contextmanager
-    def deadline(self, path: str, timeout_s: float = TIMEOUT_S) -> Iterator[None]:
+    def deadline(self, path: str) -> Iterator[None]:
         """Turn a store's silence into an error."""
-        with anyio.move_on_after(timeout_s) as scope:
+        with anyio.move_on_after(TIMEOUT_S) as scope:
             yield
         if scope.cancelled_caught:
-            raise ObjectStoreError(f"{self._store.name}/{path} was not read in {timeout_s:.0f} s")
+            raise ObjectStoreError(f"{self._store.name}/{path} was not read in {TIMEOUT_S:.0f} s")
 
     # Indexes
 

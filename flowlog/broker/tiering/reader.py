@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import anyio
 from kio.schema.errors import ErrorCode
@@ -23,10 +23,13 @@ from flowlog.broker.storage.segment.aborted_transactions import AbortedTransacti
 from flowlog.errors import KafkaError
 from flowlog.records.batch import NO_TIMESTAMP, RecordBatchView, iter_batches
 
-from .chunk_cache import Chunk
-from .downloads import TIMEOUT_S, Downloads
 from .segment_objects import DamagedObjectError
 
+if TYPE_CHECKING:  # A broker without a store does not load these.
+    from .chunk_cache import Chunk
+    from .downloads import Downloads
+
+WAIT_S: Final = 30.0
 PENDING_MAX: Final = 1024
 RETRY_S: Final = 0.5
 """How long a failure is repeated to clients before the store is asked again."""
@@ -111,7 +114,7 @@ class RemoteReader:
             while pending.waiters:
                 pending.waiters.pop()()
             if pending.error is not None:
-                with anyio.move_on_after(TIMEOUT_S):  # The client may be between two fetches.
+                with anyio.move_on_after(WAIT_S):  # The client may be between two fetches.
                     await pending.is_reported.wait()
                     await anyio.sleep(RETRY_S)
         finally:
@@ -120,7 +123,7 @@ class RemoteReader:
     async def _error(self, log: PartitionLog, offset: int, error: ObjectStoreError) -> KafkaError:
         is_damage = isinstance(error, DamagedObjectError)
         if is_damage:  # Retention may have deleted it a moment ago.
-            with suppress(ObjectStoreError), anyio.move_on_after(TIMEOUT_S):
+            with suppress(ObjectStoreError), anyio.move_on_after(WAIT_S):
                 await self.downloads.catalogue(log).refresh()
         if log.is_closed or offset < log.log_start_offset:
             return KafkaError(ErrorCode.offset_not_available)

@@ -25,11 +25,14 @@ from flowlog.broker.storage.partition_log import PartitionLog, RemotePart
 from flowlog.errors import ConfigError
 
 from .catalogue import Catalogue
+from .downloads import Downloads
 from .head import TOPICS
 from .ownership import ForeignStoreError
+from .reader import RemoteReader
 from .remote import Remote, SweepTimer
 from .replica_task import TICK_S, LeaderTask, ReplicaTask, TierStatus, describe
 from .segment_objects import read_index
+from .threads import StoreThreads
 
 START_WAIT_S: Final = 2.0
 
@@ -51,6 +54,11 @@ class Tiering:
         self.store = open_store(config.string(STORE_URL), is_private=True, fails_fast=True)
         self._remote = Remote(self.store, config, partitions.directories)
         self.counters = self._remote.counters
+        threads = StoreThreads(config.integer("remote.log.reader.threads"))
+        cache_bytes = config.integer("remote.log.reader.cache.bytes")
+        self.reader = RemoteReader(
+            Downloads(self.store, self.catalogue, clock, threads, cache_bytes=cache_bytes)
+        )
         self.problem = ""
         """Why the store as a whole cannot be used; empty if it can."""
         self._node_id = config.integer("node.id")
@@ -106,6 +114,7 @@ class Tiering:
     async def run(self) -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._watch_store)
+            tasks.start_soon(self.reader.downloads.run)
             while True:
                 self._follow_replicas(tasks)
                 await anyio.sleep(self._tick_s)

@@ -24,7 +24,6 @@ from kio.schema.errors import ErrorCode
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import (
     NOT_ALLOWED,
-    RECORDS_DAMAGED,
     TOPIC_NOT_FOUND,
     ClientError,
     refusal,
@@ -35,7 +34,7 @@ from flowlog.records.committed import OldFormatError, read_committed
 from flowlog.wire import messages
 
 from .brokers import Brokers, LeaderOf
-from .cursor import NO_EPOCH, Cursor, TopicPart
+from .cursor import NO_EPOCH, RECORDS_DAMAGED, Cursor, TopicPart
 from .link import Pending
 from .rows import list_offsets_request
 
