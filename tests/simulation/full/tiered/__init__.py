@@ -1,0 +1,1 @@
+"""Whole brokers with tiered storage, on a store with faults."""
