@@ -690,9 +690,11 @@ class PartitionLog:
         try:
             self.segments.active.log.ensure_created()
             self._announce_cut(0, log_start_offset=offset)
-            self.snapshots.remove_all()
+            if not self.is_tiered:  # Otherwise the first one is needed as long as its segment.
+                self.snapshots.remove_all()
             for segment in reversed(list(self.segments)):
                 segment.remove()
+            self.snapshots.remove_all()
             self.segments.replace_all(LogSegment.create(self.directory, offset, self.environment))
             self.epochs.clear()
             self._after_cut(offset)

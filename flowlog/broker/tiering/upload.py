@@ -45,6 +45,7 @@ async def upload(offsets: range, catalogue: Catalogue, writer: HeadWriter, remot
     log = catalogue.log
     segment = log.segments[log.segments.floor_index(offsets[-1])]
     async with remote.upload_turn(segment.size_bytes) as threads:
+        await remote.check_owner()
         writer.check_leading()
         if segment not in log.segments:
             return
