@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,6 +13,8 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.segment_policy import SegmentFacts, deletable
 
 from .head import Entry, Head
+
+ROLL_BYTES_MIN: Final = 2**20
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +67,14 @@ def missing(head: Head, log: LocalLog) -> range:
     """The offsets of a leader's log that neither tier has."""
     start_offset = max(head.end_offset, log.start_offset, available_from(head, log))
     return range(start_offset, log.local_start_offset)
+
+
+def rolls_early(local: LogConfig, *, size_bytes: int, age_ms: int, is_oldest: bool) -> bool:
+    """Whether the active segment exceeds local retention by itself. Only a closed one can leave."""
+    is_large = local.retention_bytes >= 0 and size_bytes > max(
+        local.retention_bytes, ROLL_BYTES_MIN
+    )
+    return is_large or (is_oldest and 0 <= local.retention_ms < age_ms)
 
 
 def next_upload(

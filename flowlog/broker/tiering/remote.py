@@ -52,8 +52,9 @@ class Remote:
 
     @property
     def is_needed(self) -> bool:
-        """Whether a log on this broker has records only there."""
-        return any(log.has_remote_part for log in self.directories.all())
+        """Whether a log on this broker has records only there, and is to keep them."""
+        logs = self.directories.all()
+        return any(log.has_remote_part and not log.config.drops_remote_part for log in logs)
 
     async def check_owner(self) -> Owner:
         may_claim = self.owner is None and not self.is_needed

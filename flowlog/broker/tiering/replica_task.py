@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -27,7 +26,6 @@ from . import decisions
 from .catalogue import Catalogue
 from .head import Head
 from .head_writer import HeadWriter
-from .ownership import ForeignStoreError
 from .remote import Remote
 from .upload import facts_from, upload
 
@@ -139,18 +137,18 @@ class ReplicaTask:
         if log.is_tiered and log.config.drops_remote_part:
             head = Head()
             if log.has_remote_part:
-                with suppress(ForeignStoreError):  # The store was lost.
-                    head = await self._catalogue.refresh()
+                head = await self._catalogue.refresh()
+                self._catalogue.check_written_by(head, self.leader_epoch)
             if not head.entries or log.local_start_offset <= head.deleted_below:
                 log.drop_remote_part()
         return False
 
     async def _apply_local_retention(self) -> bool:
         log = self._log
-        if not log.config.uploads or log.is_closed or not self._expired_end():
+        if not log.config.uploads or log.is_closed:
             return False
-        if not any(segment.size_bytes for segment in log.segments.sealed()):
-            self._maybe_roll()
+        self._maybe_roll()
+        if len(log.segments) == 1 or not self._expired_end():
             return False
         if log.flusher.has_sealed:
             await self._group_commit.flush_sealed(log)
@@ -181,9 +179,20 @@ class ReplicaTask:
 
     def _maybe_roll(self) -> None:
         """Only once in an interval: records with old timestamps expire as they arrive."""
-        if anyio.current_time() >= self._next_roll_s and self._log.failure is None:
+        log, active = self._log, self._log.segments.active
+        if anyio.current_time() < self._next_roll_s or log.failure or not active.size_bytes:
+            return
+        first_ms = active.first_batch_timestamp()
+        if first_ms is None or first_ms < 0:
+            first_ms = active.modified_ms
+        if decisions.rolls_early(
+            log.config.local,
+            size_bytes=active.size_bytes,
+            age_ms=self._expiry_ms() - first_ms,
+            is_oldest=active.size_bytes == log.size_bytes,
+        ):
             self._next_roll_s = anyio.current_time() + self._remote.interval_s
-            self._log.roll()
+            log.roll()
 
     async def _copied_end(self) -> int:
         """Ask the store, less often while that frees no segment."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flowlog.broker.storage.epoch_cache import LeaderEpochCache
+from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.tiering import decisions
 from flowlog.broker.tiering.decisions import LocalLog
 from flowlog.broker.tiering.head import Entry, Head
@@ -48,7 +49,29 @@ def test_nothing_counts_as_copied_if_the_head_begins_after_the_log() -> None:
 @pytest.mark.parametrize(("stable", "offsets"), [(35, range(30, 35)), (34, range(0))])
 def test_an_upload_ends_at_or_below_the_last_stable_offset(stable: int, offsets: range) -> None:
     head, ends = Head(entries=ENTRIES), [25, 35, 45]
-    assert decisions.next_upload(head, ends, log_start_offset=0, last_stable_offset=stable) == offsets
+    assert (
+        decisions.next_upload(head, ends, log_start_offset=0, last_stable_offset=stable) == offsets
+    )
+
+
+@pytest.mark.parametrize(
+    ("limit", "size_mb", "age_ms", "rolls"),
+    [
+        (10**8, 101, 0, True),
+        (10**8, 99, 0, False),
+        (1, 1, 0, False),
+        (-2, 999, 0, False),
+        (-2, 1, 51, True),
+    ],
+)
+def test_local_retention_closes_a_segment(
+    limit: int, size_mb: int, age_ms: int, rolls: bool
+) -> None:
+    config = LogConfig(local_retention_bytes=limit, local_retention_ms=50).local
+    size_bytes = size_mb * 10**6
+    assert (
+        decisions.rolls_early(config, size_bytes=size_bytes, age_ms=age_ms, is_oldest=True) is rolls
+    )
 
 
 def test_a_diverged_entry_still_serves_the_shared_offsets_that_are_not_local() -> None:

@@ -91,7 +91,9 @@ class TieredSite(Site):
         rows = (m.DeleteRecordsPartition(partition_index=0, offset=offset),)
         topics = (m.DeleteRecordsTopic(name=TOPIC, partitions=rows),)
         request = m.DeleteRecordsRequest(topics=topics, timeout_ms=2_000)
-        self._call(Client([1]).call(0, DELETE_RECORDS, request, lambda r: r.topics[0].partitions[0]))
+        self._call(
+            Client([1]).call(0, DELETE_RECORDS, request, lambda r: r.topics[0].partitions[0])
+        )
 
     def restart(self, broker: SimulatedBroker) -> None:
         self.stop(broker)
@@ -109,7 +111,9 @@ class TieredSite(Site):
 
 
 @contextmanager
-def site_of(*replicas: int, settings: Mapping[str, str] = ON, count: int = 0) -> Iterator[TieredSite]:
+def site_of(
+    *replicas: int, settings: Mapping[str, str] = ON, count: int = 0
+) -> Iterator[TieredSite]:
     world = World(1)
     with tiered_cluster(world, {}, count=count or max(replicas), voter_count=1) as (brokers, store):
         site = TieredSite(world, brokers, store)
@@ -139,7 +143,9 @@ def kafka_17428_failed_uploads_are_removed_and_delete_nothing_local() -> None:
 def kafka_17062_failed_uploads_do_not_count_towards_retention() -> None:
     with site_of(1, settings={**ON, "retention.bytes": str(20 * BATCH_BYTES)}) as site:
         site.fill(10)
-        site.store.fault_of = lambda what, _: {"put": "loses the reply", "delete": "fails"}.get(what)
+        site.store.fault_of = lambda what, _: {"put": "loses the reply", "delete": "fails"}.get(
+            what
+        )
         site.fill(10)
         assert len(site.audit.strays()) > 2
         assert site.read() == list(range(20))
@@ -312,19 +318,33 @@ def a_lost_head_is_an_error_until_it_is_back_or_its_records_are_given_up() -> No
 
 @story
 def a_broker_needs_the_flag_until_tiering_is_turned_off_even_if_the_store_is_lost() -> None:
-    with site_of(1) as site:
+    with site_of(1, 2) as site:
         site.fill(10)
-        site.stop(broker := site.leader)
-        del broker.properties[URL]
-        assert "numbers-0, have records in remote storage" in site.refusal(broker)
-        broker.properties[URL] = "sim://empty"
-        site.start(broker)
+        site.stop(follower := site.brokers[1])
+        del follower.properties[URL]
+        assert "numbers-0, have records in remote storage" in site.refusal(follower)
+        follower.properties[URL] = site.store.name
+        site.store.objects.clear()
+        site.start(follower)
         site.fill(3)
-        assert "is empty, but this broker has records" in site.status(broker).problem
+        assert "is empty, but this broker has records" in site.status(site.leader).problem
         site.configure(OFF)
-        del broker.properties[URL]
-        site.restart(broker)
+        del follower.properties[URL]
+        site.restart(follower)
         assert site.read(9) == [9, 10, 11, 12]
+
+
+@story
+def retention_goes_on_without_a_remote_part_and_without_a_follower() -> None:
+    with site_of(1, 2, settings={**ON, "retention.bytes": "600"}) as site:
+        site.fail("fails")
+        site.fill(13)
+        assert site.log.log_start_offset == 3
+        site.store.heal()
+        site.fill(0)
+        site.brokers[1].kill()
+        site.configure({"retention.bytes": "200"})
+        site.wait(lambda: site.entries[0].start_offset == 9, "delete objects")
 
 
 @story
