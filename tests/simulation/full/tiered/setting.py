@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.maintenance import housekeeping
 from flowlog.broker.tiering import head_writer
 from flowlog.wire import messages
 from tests.fakes.object_store import SimulatedStore, simulated_store
@@ -37,6 +38,7 @@ def tiered_cluster(
     properties = {**PROPERTIES, **properties}
     with (
         patch.object(head_writer, "PAGE_ENTRIES", 3),
+        patch.object(housekeeping, "MEMORY_CHECK_MS", 60_000),  # Idle timers take time.
         simulated_store(world) as store,
         simulated_cluster(world, properties, count=count, voter_count=voter_count) as brokers,
     ):

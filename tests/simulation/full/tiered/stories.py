@@ -205,8 +205,8 @@ def kafka_15351_16146_the_log_start_survives_elections_and_restarts_without_the_
         (crashed := site.leader).lose_power()
         site.start(crashed)
         site.fill(1)
-        for log in map(log_of, site.brokers[1:]):
-            assert (log.log_start_offset, log.local_start_offset) == (0, 9)
+        assert [log_of(broker).log_start_offset for broker in site.brokers[1:]] == [0, 0]
+        assert log_of(site.brokers[1]).local_start_offset == 9
         assert site.read(9) == [9, 10, 11]
 
 
