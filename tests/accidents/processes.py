@@ -137,7 +137,7 @@ def downgraded(site: Site) -> Remedy:
     before = [path.read_bytes() for path in paths]
     for path in paths:
         properties = decode_properties(path.read_bytes())
-        path.write_bytes(encode_properties({**properties, "version": "2"}))
+        path.write_bytes(encode_properties({**properties, "version": "3"}))
 
     def upgrade() -> None:
         for path, data in zip(paths, before, strict=True):

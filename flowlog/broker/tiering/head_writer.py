@@ -37,6 +37,8 @@ class HeadWriter:
         self.head = Head()
         self.is_claimed = False
         """Whether `head` is this writer's last write, and fits the log."""
+        self.damage: DamagedObjectError | None = None
+        """What the last sweep has missed."""
         self.sweeps = SweepTimer(remote.interval_s)
         self._partition, self._leader_epoch = partition, partition.leader_epoch
         self._catalogue, self._remote = catalogue, remote
@@ -74,7 +76,8 @@ class HeadWriter:
         if head.writer > writer:
             raise ObjectStoreError(
                 f"{self._remote.store.name}/{self._catalogue.head_path} was written in leader epoch"
-                f" {head.writer[1]}, but this broker leads in epoch {self._leader_epoch}"
+                f" {head.writer[1]}, but this broker leads in epoch {self._leader_epoch}",
+                hint="if this lasts, the metadata went back: each change of leader raises the epoch",
             )
         self.head, local = replace(head, writer=writer), self._catalogue.local
         diverges = head.entries and not local.continues(head.entries[-1])
@@ -124,9 +127,14 @@ class HeadWriter:
     async def trim(self, log_start_offset: int) -> bool:
         """Delete up to a page of entries below the log start; return whether there were any."""
         head = self.head
-        oldest = await self._catalogue.entries_around(head, 0)
+        try:
+            oldest = await self._catalogue.entries_around(head, 0)
+        except DamagedObjectError:
+            if head.pages[0].end_offset > log_start_offset:
+                raise
+            oldest = ()  # Its records were given up. A sweep finds their objects.
         gone = [one for one in oldest if one.end_offset <= log_start_offset]
-        if not gone:
+        if not head.entries or (oldest and not gone):
             return False
         await self._remote.check_owner()
         await self._remote.directories.keep_log_start(self._partition.log)
@@ -136,7 +144,8 @@ class HeadWriter:
             await self._write(pages=first + head.pages[1:], deleted_below=deleted_below)
         else:
             await self._write(entries=rest, deleted_below=deleted_below)
-        if head.aside or any(one.is_part for one in gone):  # Others may name the same objects.
+        may_be_shared = head.aside or any(one.is_part for one in gone)
+        if may_be_shared or self.damage or not oldest:
             self.sweeps.restart()
         else:
             await self._remote.delete(_objects_of(gone) | {page.path for page in head.pages[:1]})
@@ -150,12 +159,18 @@ class HeadWriter:
         self.sweeps.restart()
 
     async def sweep(self) -> None:
-        """Delete what failed, fenced and interrupted work has left."""
+        """Delete what failed, fenced and interrupted work has left, and notice lost objects."""
         self.sweeps.note_sweep()
         head, listed = self.head, await self._remote.paths_in(self._catalogue.folder)
-        unused = listed - _objects_of(head.entries) - {self._catalogue.head_path}
+        named = _objects_of(head.entries) | {self._catalogue.head_path}
+        unused, lost = listed - named, named - listed
         for page in (*head.pages, *head.aside):
-            unused -= _objects_of(await self._catalogue.read_page(page)) | {page.path}
+            named = _objects_of(await self._catalogue.read_page(page))
+            unused -= named | {page.path}
+            lost |= named - listed
+        self.damage = None
+        if lost:
+            self.damage = DamagedObjectError(self._remote.store, min(lost), "is missing")
         aside = tuple(page for page in head.aside if page.path in listed)
         if unused or aside != head.aside:
             await self._remote.check_owner()

@@ -76,7 +76,7 @@ class ReplicaTask:
         self._log, self._catalogue, self._remote = replica.log, catalogue, remote
         self._group_commit, self._expiry_ms = group_commit, expiry_ms
         self._backoff = Backoff(min(TICK_S, remote.interval_s), remote.interval_s)
-        self._problem = ""
+        self._problem = self._damage = ""
         self._next_roll_s = self._next_read_s = self._read_pause_s = 0.0
         self._pending_since_s: dict[int, float] = {}
         """By base offset."""
@@ -112,7 +112,7 @@ class ReplicaTask:
             pending_segment_count=len(pending),
             lag_ms=int(1000 * (now_s - min(self._pending_since_s.values(), default=now_s))),
             aside_bytes=sum(page.size_bytes for page in head.aside),
-            problem=self._problem,
+            problem=self._problem or self._damage,
         )
 
     def _note_pending(self) -> list[LogSegment]:
@@ -297,6 +297,10 @@ class LeaderTask(ReplicaTask):
     async def _sweep(self) -> bool:
         if self._writer.sweeps.is_due:
             await self._writer.sweep()
+            if (damage := self._writer.damage) is not None:
+                logger.error("tiering.store: %s: %s", self._log.name, describe(damage))
+                self._remote.counters.error_count += 1
+            self._damage = describe(damage) if damage else ""
         return False
 
     async def _upload(self) -> bool:

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.anyio
 CHECKPOINT, MARKED = b"2\nanother layout\n", b"version 2\nanother layout\n"
 SNAPSHOT = "00000000000000000001.snapshot"
 IN_FOLDER = {
-    "meta.properties": b"version=2\nchecksum=another kind\n",
+    "meta.properties": b"version=3\nchecksum=another kind\n",
     "recovery-point-offset-checkpoint": CHECKPOINT,
     "log-start-offset-checkpoint": CHECKPOINT,
     "replication-offset-checkpoint": CHECKPOINT,
@@ -43,7 +43,7 @@ IN_FOLDER = {
     "written-logs": MARKED,
 }
 IN_LOG = {
-    "partition.metadata": b"version: 1\n",
+    "partition.metadata": b"version: 2\n",
     "leader-epoch-checkpoint": CHECKPOINT,
     "00000000000000000000.lost": CHECKPOINT,
     "00000000000000000000.txnindex": b"\0\1" + bytes(40),

@@ -159,9 +159,9 @@ def test_identity_is_made_once_and_held_to(files: FileSystem, root: str, clock: 
         with pytest.raises(ConfigError, match=r"meta\.properties"):
             LogDirectory.open(root, files=files, clock=clock, **wrong)  # type: ignore[arg-type]
     path = f"{root}/meta.properties"
-    newer = decode_properties(read_file(files, path)) | {"version": "2"}
+    newer = decode_properties(read_file(files, path)) | {"version": "3"}
     write_file(files, path, encode_properties(newer))
-    with pytest.raises(ConfigError, match="version=2"):
+    with pytest.raises(ConfigError, match="version=3"):
         LogDirectory.open(root, files=files, clock=clock, node_id=3)
     assert files.lock(f"{root}/.lock"), "a refused start lets go of the lock"
 

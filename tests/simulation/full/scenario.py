@@ -48,6 +48,8 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> int:
 
 
 class Scenario:
+    skews_ms: tuple[int, ...] = (0, 0, 0, 2_000, DAY_MS, -DAY_MS)
+
     def __init__(self, world: World, brokers: list[SimulatedBroker], *, syncs: bool) -> None:
         self._world, self._random, self._brokers = world, world.random, brokers
         self._node_ids = [broker.node_id for broker in brokers]
@@ -116,7 +118,7 @@ class Scenario:
         if broker.exit_error is not None and broker.process not in self._failed_disks:
             raise broker.exit_error
         logger.info("broker %d starts", broker.node_id)
-        skew_ms = self._random.choice((0, 0, 0, 2_000, DAY_MS, -DAY_MS))
+        skew_ms = self._random.choice(self.skews_ms)
         broker.start(skew_ms=skew_ms, rate=self._random.uniform(0.95, 1.05))
         broker.process.after_step = lambda: self._invariants.check(broker.node)
 

@@ -100,6 +100,7 @@ class TieredInvariants(Invariants):
 
 
 class TieredScenario(Scenario):
+    skews_ms = (0, 0, 2_000)  # With a day, records would not expire within a seed.
     _invariants: TieredInvariants
 
     def __init__(self, world: World, brokers: list[SimulatedBroker], store: SimulatedStore) -> None:

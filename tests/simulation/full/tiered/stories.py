@@ -348,6 +348,25 @@ def retention_goes_on_without_a_remote_part_and_without_a_follower() -> None:
 
 
 @story
+def lost_objects_are_noticed_without_a_reader_and_can_be_given_up() -> None:
+    with site_of(1) as site:
+        site.fill(13)
+        site.store.after_change = bool
+        for path in (
+            f"{site.entries[0].stem}.log",
+            site.audit.head(folder_of(site.log)).pages[0].path,
+        ):
+            del site.store.objects[path]
+            site.restart(site.leader)
+            site.fill(0)
+            assert f"{path} is missing" in site.status(site.leader).problem
+        site.delete_records(9)
+        site.fill(0)
+        assert not site.status(site.leader).problem
+        assert not site.audit.strays()
+
+
+@story
 def a_follower_with_another_store_says_so_and_keeps_its_segments() -> None:
     with site_of(1, 2) as site:
         follower = site.brokers[1]
