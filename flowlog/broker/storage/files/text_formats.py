@@ -121,6 +121,7 @@ def encode_partition_metadata(metadata: PartitionMetadata) -> bytes:
         f"version: {version}\ntopic_id: {encode_topic_id(metadata.topic_id)}\n"
         f"topic: {metadata.topic}\npartition: {metadata.partition}\n"
     )
+    text += "tiered: true\n" * metadata.is_tiered
     return (text + f"log_id: {metadata.log_id}\n" * bool(metadata.log_id)).encode()
 
 
@@ -133,7 +134,7 @@ def decode_partition_metadata(data: bytes) -> PartitionMetadata:
             pairs["topic"],
             int(pairs["partition"]),
             pairs.get("log_id", ""),
-            pairs.get("version") == str(METADATA_VERSION),
+            "tiered" in pairs,
         )
     except (ValueError, KeyError):
         raise CorruptCheckpointError("partition.metadata is incomplete") from None
