@@ -32,6 +32,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks import rdkafka, report
+from benchmarks.loads.batches import touch_memory
 from benchmarks.loads.topics import expect_records, fresh_topic
 from benchmarks.servers import FlowlogServer, cpu_seconds, peak_resident_mb, resident_mb
 from flowlog.base.object_store.places import open_store
@@ -53,7 +54,7 @@ Rounds = Iterator[tuple[str, Row]]
 def main(arguments: list[str] | None = None) -> int:
     parts = {"read": _read, "produce": _produce, "replace": _replace}
     parser = argparse.ArgumentParser(prog="python -m benchmarks.tiered", description=__doc__)
-    parser.add_argument("--mb", type=int, default=600, help="of each topic (default 600)")
+    parser.add_argument("--mb", type=int, default=400, help="of each topic (default 400)")
     parser.add_argument("--rounds", type=int, default=3, help="cells are their medians")
     parser.add_argument("--only", choices=parts, action="append")
     parser.add_argument("--quick", action="store_true", help="to see that it runs")
@@ -91,7 +92,9 @@ def _read(s3: S3Server, size_bytes: int, rounds: int) -> Rounds:
             server.stop()
             with patch.dict(os.environ, AWS_ENDPOINT_URL=url):
                 server.start()
+            touch_memory(size_bytes)
             one_s, four_s = (_download(s3, url, keys, threads) for threads in (1, 4))
+            touch_memory(size_bytes)
             before_s = cpu_seconds(server.pid)
             read = rdkafka.consume(
                 server.port, topic, partitions=1, total=size_bytes // VALUE_BYTES
@@ -171,6 +174,7 @@ def _load(
 ) -> Row:
     total = size_bytes // value_bytes
     with fresh_topic(server, 2, config) as topic:
+        touch_memory(3 * size_bytes)
         s3_s, cpu_s = cpu_seconds(s3.pid), cpu_seconds(server.pid, os.getpid())
         seconds = rdkafka.produce(
             server.port, topic, partitions=2, value_bytes=value_bytes, total=total, acks="all"
@@ -206,14 +210,17 @@ def _replace(s3: S3Server, size_bytes: int, rounds: int) -> Rounds:
         def is_in_sync() -> bool:
             return 3 in admin.list_topics("t", WAIT_S).topics["t"].partitions[0].isrs
 
-        for more_bytes in (local_bytes + size_bytes // 10, size_bytes * 9 // 10):
+        for remote_bytes, more_bytes in (
+            (size_bytes // 10, local_bytes + size_bytes // 10),
+            (size_bytes, size_bytes * 9 // 10),
+        ):
             _fill(cluster.bootstrap, "t", more_bytes)
             wait_until(
                 lambda: sum(_local_sizes(leader.data_dir)) <= local_bytes + 2**20,
                 what="uploaded",
                 deadline_s=WAIT_S,
             )
-            column = f"{_segment_count(s3, 'replace') - len(_local_sizes(leader.data_dir)) + 1} segments only on S3"
+            column = f"{remote_bytes // MB} MB only on S3, in segments of 1 MB"
             for _ in range(rounds):
                 new.stop()
                 wait_until(lambda: not is_in_sync(), what="out of sync")

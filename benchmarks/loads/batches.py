@@ -54,12 +54,17 @@ def over_a_socket(value_bytes: int, partitions: int) -> Load:
 
 
 def _touch_memory(size: Size) -> None:
-    """Write to as much memory as three copies and the client will take, and free it.
+    """Write to as much memory as three copies and the client will take."""
+    touch_memory(5 * size.batch_bytes)
+
+
+def touch_memory(size_bytes: int) -> None:
+    """Write to so much memory, and free it.
 
     A virtual machine may return free memory to its host. Getting it back halves the rate of whichever
     server happens to need it.
     """
-    bytearray(b"x") * (5 * size.batch_bytes)
+    bytearray(b"x") * size_bytes
 
 
 def _partitions(count: int) -> str:

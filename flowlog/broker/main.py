@@ -20,6 +20,7 @@ from flowlog.base.logs import say
 from flowlog.broker.cluster.joining import as_only_voter
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import PLAINTEXT, ListenerConfig
+from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE
 from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
+M_ARENA_MAX: Final = -8
 MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024  # the largest that glibc takes
 TRIM_THRESHOLD_BYTES: Final = 64 * 1024 * 1024
 GC_THRESHOLDS: Final = (50_000, 20, 100)
@@ -41,7 +43,7 @@ def collect_garbage_rarely() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-def keep_large_buffers() -> None:
+def keep_large_buffers(*, has_store: bool = False) -> None:
     """Have glibc keep up to 64 MiB of freed memory for the next buffers; elsewhere do nothing."""
     if sys.platform != "linux":
         return
@@ -49,6 +51,8 @@ def keep_large_buffers() -> None:
     if mallopt is not None:
         mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
         mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
+        if has_store:  # Otherwise each of its threads keeps that much.
+            mallopt(M_ARENA_MAX, 1)
 
 
 logger = logging.getLogger(__name__)
@@ -65,7 +69,7 @@ def run_broker(properties: Mapping[str, str], *, http: HttpPort | None = None) -
         FlowlogError: the address or the data folder cannot be used.
     """
     config = BrokerConfig.from_properties(properties, quiet=True)
-    keep_large_buffers()
+    keep_large_buffers(has_store=config.boolean(SYSTEM_ENABLE))
     raise_limit()
     options = {"use_uvloop": _has_uvloop()}
     try:

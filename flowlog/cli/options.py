@@ -168,6 +168,8 @@ class Options:
         # A refused connection is reported once, as the command's error; librdkafka repeats it.
         librdkafka = logging.CRITICAL if verbosity == 0 else level
         logging.getLogger("flowlog.client.librdkafka").setLevel(librdkafka)
+        # boto3 tells where it found each setting, and at its debug level it logs signed headers.
+        logging.getLogger("botocore").setLevel(max(level, logging.WARNING))
         # `flowlog dev` reports changed files itself.
         logging.getLogger("watchfiles").setLevel(max(level, logging.WARNING))
 

@@ -159,3 +159,10 @@ def test_the_benchmark_of_backups_prints_its_table() -> None:
 def test_the_benchmarks_of_files_print_their_tables() -> None:
     assert re.search(r"^csv +csv +\d", _run("benchmarks.loading"), re.MULTILINE)
     assert re.search(r"^parquet +\d", _run("benchmarks.exporting"), re.MULTILINE)
+
+
+@pytest.mark.e2e
+@pytest.mark.servers
+@pytest.mark.slow
+def test_the_benchmark_of_tiered_storage_prints_its_tables() -> None:
+    assert _run("benchmarks.tiered").count("|---|---|---|") == 3

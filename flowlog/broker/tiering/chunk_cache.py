@@ -36,6 +36,8 @@ class Chunk:
     aborted: Sequence[AbortedTransaction] = ()
     used_ms: int = 0
     is_read: bool = False
+    has_served: bool = False
+    """A read may take nothing, because the response is full."""
     is_left: bool = False
 
 
@@ -77,11 +79,12 @@ class ChunkCache:
 
     def add(self, chunk: Chunk, now_ms: int) -> bool:
         """Make room for a download; False if there is none yet."""
+        self._discard_left()
         if not self._has_room(chunk):
             victims = [one for one in self._by_use if _is_spare(one, now_ms)]
             victims.sort(key=lambda one: not one.is_left)
             if not chunk.ahead_bytes:
-                victims += [one for one in self._by_use if one.is_read]
+                victims += [one for one in self._by_use if one.has_served]
             for victim in victims:
                 self.discard(victim)
                 if self._has_room(chunk):
@@ -104,6 +107,13 @@ class ChunkCache:
     def discard_unused(self, since_ms: int) -> None:
         for chunk in list(self._by_use):
             if chunk.blocks is not None and chunk.used_ms < since_ms:
+                self.discard(chunk)
+
+    def _discard_left(self) -> None:
+        """Keep a few for a reader close behind. Reused memory is much faster than fresh memory."""
+        room_bytes = self._max_bytes // 8
+        for chunk in [one for one in reversed(self._by_use) if one.is_left]:
+            if (room_bytes := room_bytes - chunk.size_bytes) < 0:
                 self.discard(chunk)
 
     def _has_room(self, chunk: Chunk) -> bool:

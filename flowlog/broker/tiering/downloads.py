@@ -25,7 +25,7 @@ from .head import Entry
 from .segment_objects import BLOCK_BYTES, DATA, INDEX, SegmentIndex, read_blocks, read_index
 from .threads import StoreThreads
 
-REQUEST_BYTES_MAX: Final = 4 * 2**20
+REQUEST_BYTES_MAX: Final = 8 * 2**20
 AHEAD_BYTES_MAX: Final = 32 * 2**20
 AHEAD_SEGMENTS_MAX: Final = 16
 GROWTH: Final = 4

@@ -85,7 +85,9 @@ class RemoteReader:
         while taken.offset < end_offset and not taken.is_full:
             chunk = self.downloads.cached(log, taken.offset)
             if chunk is not None:
+                before = taken.offset
                 taken.add(chunk, min(end_offset, chunk.end_offset))
+                chunk.has_served |= taken.offset > before
             elif taken.parts:
                 break
             else:
