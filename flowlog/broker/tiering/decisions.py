@@ -74,7 +74,8 @@ def rolls_early(local: LogConfig, *, size_bytes: int, age_ms: int, is_oldest: bo
     is_large = local.retention_bytes >= 0 and size_bytes > max(
         local.retention_bytes, ROLL_BYTES_MIN
     )
-    return is_large or (is_oldest and 0 <= local.retention_ms < age_ms)
+    is_expired = local.retention_bytes == 0 or 0 <= local.retention_ms < age_ms
+    return is_large or (is_oldest and is_expired)
 
 
 def next_upload(
