@@ -277,7 +277,10 @@ def run_unclean_elections(site: Site, store: SimulatedStore) -> None:
     local = rng.choice(({}, {"local.retention.ms": "300"}))
     site.create_topic(2, 3, 4, settings={**SMALL, **ON, **unclean, **local})
     for turn in range(5):
-        running = rng.sample(replicas, rng.choice((1, 1, 2))) if turn else replicas
+        stopped = [broker for broker in replicas if not broker.process.is_alive]
+        running = [rng.choice(stopped or replicas)] if turn else replicas
+        if turn and rng.random() < 0.25:
+            running = rng.sample(replicas, 2)
         logger.info("only brokers %s run", [broker.node_id for broker in running])
         for broker in replicas:
             if broker not in running and broker.process.is_alive:
