@@ -108,7 +108,7 @@ def _unused(part: _Part) -> _Part:
 
 def _describe(kind: Any, converter_of: Callable[[Any], Any], *, only_fields: bool = False) -> _Part:
     members = _members(kind)
-    traits = sum(trait for one, trait in _TRAITS.items() if one in members)
+    traits: int = sum(trait for one, trait in _TRAITS.items() if one in members)
     dataclass: Any = next(filter(dataclasses.is_dataclass, members), None)
     if dataclass is None:
         return _Part("", traits, converter_of(kind))
