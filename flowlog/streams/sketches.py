@@ -15,6 +15,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from hashlib import blake2b
+from heapq import nlargest
 from typing import Any, Final
 from uuid import UUID
 
@@ -132,6 +133,16 @@ class Top:
         ranking = ranking.copy()
         insort(ranking, (score, self._serde.encode(value)))
         return ranking[-self._size :]
+
+    def add_group(self, ranking: Ranking, scores: list[Any], records: list[Any]) -> Ranking:
+        """Like `add`. Each record is a decoder and its bytes; only the best are decoded."""
+        lowest = nlargest(self._size, scores)[-1]
+        if len(ranking) == self._size:
+            lowest = max(lowest, ranking[0][0])
+        for score, (decode, encoded) in zip(scores, records, strict=True):
+            if score >= lowest:
+                ranking = self.add(ranking, score, decode(encoded))
+        return ranking
 
     def merge(self, first: Ranking, second: Ranking) -> Ranking:
         """The best of both."""

@@ -16,6 +16,7 @@ import sys
 import sysconfig
 import tempfile
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 from random import Random
 
@@ -28,6 +29,9 @@ from flowlog.records.batch import (
 )
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
+from tests.records.fuzz_dataclasses import fuzz_dataclasses
+from tests.records.fuzz_sorted_rows import fuzz_sorted_rows
+from tests.records.fuzz_values import fuzz_values
 
 codec = native.codec
 EDGES = (b"\0", b"\1", b"\2", b"\3", b"\x7f", b"\x80", b"\xfe\xff\xff\xff\x0f", b"\xff" * 9 + b"\1")
@@ -47,6 +51,9 @@ def natively_read(batch: bytes, first_offset: int = 0) -> list[Record]:
     except ValueError:
         assert found == ["earlier"]
         raise
+    assert codec.keys_and_values([*found[1:], None]) is None
+    pairs = zip(*codec.keys_and_values(found[1:]), strict=True)
+    assert list(pairs) == [(one.key(), one.value()) for one in found[1:]]
     for one in found[1:]:
         stamp, value = one.timestamp()[1].to_bytes(8, signed=True), one.value()
         assert one.stamped_value() == (None if value is None else stamp + value)
@@ -83,6 +90,7 @@ def check_batch(batch: bytes) -> bool:
         times = [one.timestamp_ms for one in found]
         assert checked == (min(times), max(times), sum(one.key is None for one in found))
     check_suffix(batch, found)
+    check_groups(found, Random(batch))
     batcher = codec.Batcher(1, 1 << 30)
     batcher.add([(one.key, one.value, one.timestamp_ms, one.headers) for one in found], -1, 0)
     if len(batches := batcher.take(True)) == 1:
@@ -91,12 +99,54 @@ def check_batch(batch: bytes) -> bool:
 
 
 def check_suffix(batch: bytes, records: list[Record]) -> None:
-    messages, rows, suffix = [], [], (records[-1].value or b"")[-2:]
+    messages, rows, suffix = [], codec.SortedRows(), (records[-1].value or b"")[-2:]
     codec.read_messages(batch, batch[HEADER_BYTES:], "t", 0, 0, messages)
     fits = (r.key is not None and r.value is not None and r.value.endswith(suffix) for r in records)
     count = [*fits, False].index(False)
-    assert codec.take_suffixed(messages, 0, suffix, 7, "tag", rows) == len(rows) == count
-    assert [row[3].value() + suffix for row in rows] == [one.value for one in records[:count]]
+    size_bytes = sum(len(one.key or b"") + len(one.value or b"") for one in records)
+    assert size_bytes <= codec.weigh_messages(messages) < len(batch)
+    rows.add(7, 0, 0, None)
+    assert rows.add_run(messages, 0, suffix) == len(rows) - 1 == count
+    assert [row[3].value() + suffix for row in list(rows)[1:]] == [r.value for r in records[:count]]
+    plain, signed = codec.Batcher(1, 300), codec.Batcher(1, 300)
+    plain.add([(one.key, (one.value or b"") + b"end", 0, one.headers) for one in records], 0, 0)
+    signed.add([(one.key, one.value, 0, one.headers) for one in records], 0, 0, b"end")
+    assert plain.take(True) == signed.take(True)
+
+
+def check_groups(records: list[Record], random: Random) -> None:
+    chosen = random.choices(records, k=random.randrange(30))
+    keys, values = [one.key for one in chosen], [one.value for one in chosen]
+    times = [one.timestamp_ms + random.randint(-9, 40) for one in chosen]
+    pane, size, every, wait = grid = random.choice([(0, 0, 0, 0), (5, 5, 5, 25), (2, 10, 4, 30)])
+    with suppress(ValueError, TypeError):
+        odd = [keys, times, times, grid, (values,)]
+        odd[random.randrange(5)] = random.choice([None, keys, times[1:], (1, 1, 0, 1), (keys[1:],)])
+        codec.group_rows(*odd)
+    try:
+        clocks, lowest = codec.running_max(times, -1)
+    except ValueError:
+        assert max(map(abs, times)) >= 2**60
+        return
+    assert [-1, *clocks] == list(accumulate(times, max, initial=-1))
+    assert lowest == min(times, default=lowest)
+    places, rest = {}, []
+    for at, (key, time) in enumerate(zip(keys, times, strict=True)):
+        is_late = pane and max(0, time - size + every) // every * every + wait <= clocks[at]
+        if key is None or time < 0 or is_late:
+            rest.append(at)
+        else:
+            places.setdefault((key, pane and time - time % pane), []).append(at)
+    groups = tuple(
+        (
+            *name,
+            max(times[n] for n in ns),
+            len(ns),
+            [values[n] for n in ns if values[n] is not None],
+        )
+        for name, ns in places.items()
+    )
+    assert codec.group_rows(keys, times, clocks, grid, (values,)) == (groups, rest)
 
 
 def some_batch(random: Random) -> bytes:
@@ -167,8 +217,13 @@ def main() -> None:
         sys.exit(run_sanitized(sys.argv[1:]).returncode)
     spec = importlib.util.spec_from_file_location("_native", options.built)
     codec = importlib.util.module_from_spec(spec)
+    fuzz_sorted_rows(codec, seed=options.seed, rounds=options.rounds // 10)
+    accepted = fuzz_dataclasses(codec, seed=options.seed, rounds=options.rounds // 100)
+    print(f"{accepted} dataclasses were read natively")
     accepted, refused = fuzz(seed=options.seed, rounds=options.rounds)
     print(f"both codecs accepted {accepted} batches, and refused {refused}")
+    accepted = fuzz_values(codec, seed=options.seed, rounds=options.rounds // 4)
+    print(f"the readers of values accepted {accepted}")
 
 
 if __name__ == "__main__":

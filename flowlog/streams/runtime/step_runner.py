@@ -57,6 +57,8 @@ class StepRunner:
 
     def _process(self, task: Task) -> int:
         started_s, takes_frames = self._clock.monotonic_s(), task.pipeline.takes_frames
+        if task.pipeline.takes_columns:
+            self.pace.in_columns.add(task.id)
         limit = self.pace.limit(task.id, takes_frames=takes_frames)
         with self.calling(task):
             count = task.process(limit)
@@ -144,6 +146,8 @@ class StepRunner:
             and task.outputs.row_count() >= EARLY_ROWS
             and self._clock.monotonic_s() >= self._sends_early_s
         ):
+            if self._output.transactional_id and not task.sub_topology.stages:
+                task.progress.maybe_mark_early(task.record_count)
             self.send(task)
 
     def send(self, task: Task) -> None:
