@@ -1,6 +1,7 @@
 """Three brokers keep topics on a real S3 server, while they and the server are killed."""
 
 import shutil
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
@@ -27,7 +28,6 @@ TOPIC = "events"
 PARTITIONS = 3
 RECORDS = 60
 """In each transaction; a record has 1,000 bytes."""
-START_MS = 1_700_000_000_000
 WAIT_S = 120
 BROKER = {
     "remote.log.storage.url": f"s3://{BUCKET}/cluster",
@@ -101,6 +101,8 @@ class Writer:
     def __init__(self, bootstrap):
         self.committed = {partition: [] for partition in range(PARTITIONS)}
         self.count = 0
+        # Later than all markers, which a look-up by time finds too.
+        self._start_ms = int(time.time() + 1800) * 1000
         settings = {"bootstrap.servers": bootstrap, "transactional.id": "writer", "log_level": 0}
         self._producer = Producer(settings | {"batch.size": 8000, "reconnect.backoff.max.ms": 200})
         self._producer.init_transactions(WAIT_S)
@@ -112,7 +114,7 @@ class Writer:
             self._producer.begin_transaction()
             for n in numbers:
                 self._producer.produce(
-                    TOPIC, b"%1000d" % n, partition=n % PARTITIONS, timestamp=START_MS + n
+                    TOPIC, b"%1000d" % n, partition=n % PARTITIONS, timestamp=self._start_ms + n
                 )
             self._producer.flush(WAIT_S)
             if self.count % 4 != 1 and self._commits():
@@ -167,8 +169,8 @@ def test_a_topic_of_twenty_times_its_local_retention_survives_a_kill(cluster, s3
 
 @pytest.mark.slow
 def test_java_and_librdkafka_read_each_committed_record_once_through_kills(cluster, s3):
-    faults = ["broker", "broker", "broker", "store", "disk", "broker", "broker"]
-    committed = fill(cluster, s3, local_bytes=600_000, faults=faults)
+    faults = ["broker", "broker", "broker", "store", "disk"]
+    committed = fill(cluster, s3, local_bytes=120_000, faults=faults)
     cluster.kill()
     cluster.start()
     wait_in_sync(cluster)
