@@ -22,6 +22,7 @@ import msgspec
 
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.snapshot import SnapshotId, decode_snapshot
+from flowlog.broker.controller.tiered_topics import tiered_topics
 from flowlog.client.direct.brokers import ANY, Target
 from flowlog.client.direct.rows import raise_worst
 from flowlog.client.errors import ClientError, is_transient, refusal
@@ -80,10 +81,10 @@ class CutTaker:
         self._wire = wire
         self._backup_id = uuid4()
         self._nodes: list[int] = []
-        self._hold_ms = 0
+        self._hold_ms = self._retention_hold_ms = 0
 
     def close(self) -> None:
-        self.hold_cleaners(False)
+        self._hold(cleaners_ms=0, retention_ms=0)
 
     def discover(self) -> str:
         """Learn which brokers are live, and return the cluster's id. Raises ClientError."""
@@ -94,7 +95,7 @@ class CutTaker:
     def take_cut(self) -> Cut:
         """Take a cut, and hold the cleaners from then on. Raises DisturbedError or ClientError."""
         self.discover()
-        self._hold_ms = HOLD_MS_MAX
+        self._hold_ms = self._retention_hold_ms = HOLD_MS_MAX
         if len(self._nodes) == 1:  # One answer is of one instant.
             answers = self._ask_all(with_logs=True, with_metadata=True)
             time_ms, paused_s, [described] = time.time_ns() // 10**6, 0.0, answers.values()
@@ -108,9 +109,13 @@ class CutTaker:
         return Cut(time_ms, paused_s, self._logs(answers, described), answers, described)
 
     def hold_cleaners(self, is_held: bool) -> None:
-        """Renew or end the hold, on the brokers that answer."""
-        if is_held or self._hold_ms:
-            self._hold_ms = HOLD_MS_MAX if is_held else 0
+        """Renew or end their hold. The hold on remote retention is renewed until `close`."""
+        self._hold(cleaners_ms=HOLD_MS_MAX if is_held else 0, retention_ms=self._retention_hold_ms)
+
+    def _hold(self, *, cleaners_ms: int, retention_ms: int) -> None:
+        """Tell the brokers that answer."""
+        if cleaners_ms or self._hold_ms or self._retention_hold_ms:
+            self._hold_ms, self._retention_hold_ms = cleaners_ms, retention_ms
             with suppress(FlowlogError, DisturbedError):
                 self._ask_all()
 
@@ -147,6 +152,8 @@ class CutTaker:
         if not described.metadata:
             raise DisturbedError("the metadata is being changed")
         image = image_of(described.metadata)
+        if not tiered_topics(image):
+            self._retention_hold_ms = 0
         claims = {
             (node, log.topic_id, log.index): log for node in answers for log in answers[node].logs
         }
@@ -170,7 +177,12 @@ class CutTaker:
 
     def _ask(self, targets: Iterable[Target], **fields: Any) -> dict[Any, Any]:
         """Each broker's `Answer` to the `Question` with these fields, or its `ClientError`."""
-        question = Question(self._backup_id, hold_ms=self._hold_ms, **fields)
+        question = Question(
+            self._backup_id,
+            hold_ms=self._hold_ms,
+            retention_hold_ms=self._retention_hold_ms,
+            **fields,
+        )
         request = messages.describe_log_dirs.DescribeLogDirsRequest(
             topics=(), backup_question=msgspec.msgpack.encode(question)
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from struct import Struct
@@ -17,10 +17,12 @@ from typing import Final
 import anyio
 
 from flowlog.base.clock import SystemClock
+from flowlog.base.object_store import ObjectStore
 from flowlog.base.object_store.folder import open_private, sync_folder, try_lock
 from flowlog.base.text_files import data_path
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.tiering_keys import TOPIC_ENABLE
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.last_backup import last_backup_record
@@ -34,6 +36,7 @@ from flowlog.broker.controller.records import (
     RegisterControllerRecord,
 )
 from flowlog.broker.controller.snapshot import Snapshot, SnapshotId, image_records
+from flowlog.broker.controller.tiered_topics import tiered_topics
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.node import SILENT_PRODUCERS, Node
 from flowlog.broker.storage.files.file_system import TEMPORARY_SUFFIX
@@ -49,6 +52,7 @@ from flowlog.records.builder import seal
 
 from .cut import image_of
 from .manifest import Manifest, Piece
+from .offloading import Offloader, RestorePrefix
 from .target import Progress, Target
 
 MARKERS_S: Final = 60.0
@@ -66,8 +70,12 @@ def restore(
     *,
     node_id: int = 1,
     progress: Progress | None = None,
+    store: ObjectStore | None = None,
+    notice: Callable[[str], None] = lambda _: None,
 ) -> None:
     """Fill `data_dir`, which is empty or holds an unfinished restore. Every file is verified.
+
+    `store`: a new prefix for the tiered topics. Without one, they become ordinary topics.
 
     Raises:
         FlowlogError: the backup is damaged, or the directory is not empty.
@@ -86,15 +94,30 @@ def restore(
     own = {"log.dirs": str(data_dir), "node.id": str(node_id)}
     config = BrokerConfig.from_properties(own)
     data_dir = config.data_dir  # The setting loses trailing spaces.
+    tiered = tiered_topics(image)
+    for topic in tiered if store is None else ():
+        image.apply(ConfigRecord(ResourceType.TOPIC, topic, TOPIC_ENABLE, None))
+        notice(f"topic {topic} was tiered; without --remote-storage it becomes an ordinary topic")
     with _unfinished(data_dir):
-        if (free_bytes := shutil.disk_usage(data_dir).free) < manifest.size_bytes:
-            raise ConfigError(
-                f"the backup has {manifest.size_bytes:,} bytes, and {data_dir} has room for"
-                f" {free_bytes:,}"
-            )
+        _check_room(manifest, data_dir, set(tiered), has_store=store is not None)
         _write_metadata(image, config)
-        anyio.run(_write_logs, target, manifest, config, progress)
+        prefix = anyio.run(_write_logs, target, manifest, config, progress, store)
         anyio.run(_end_transactions, config)
+        if prefix is not None:
+            prefix.hand_over()
+
+
+def _check_room(
+    manifest: Manifest, data_dir: Path, tiered: Collection[str], *, has_store: bool
+) -> None:
+    remote = (copy for copy in manifest.partitions if has_store and copy.topic in tiered)
+    size_bytes = manifest.size_bytes - sum(one.size_bytes for copy in remote for one in copy.pieces)
+    if (free_bytes := shutil.disk_usage(data_dir).free) < size_bytes:
+        raise ConfigError(
+            f"the backup has {size_bytes:,} bytes for the disk, and {data_dir} has room for"
+            f" {free_bytes:,}",
+            hint="--remote-storage keeps tiered topics off it" if tiered and not has_store else "",
+        )
 
 
 @contextmanager
@@ -186,12 +209,21 @@ async def _opened(config: BrokerConfig) -> AsyncIterator[Node]:
 
 
 async def _write_logs(
-    target: Target, manifest: Manifest, config: BrokerConfig, progress: Progress
-) -> None:
+    target: Target,
+    manifest: Manifest,
+    config: BrokerConfig,
+    progress: Progress,
+    store: ObjectStore | None,
+) -> RestorePrefix | None:
     async with _opened(config) as node:
+        prefix = None if store is None else RestorePrefix(store, node)
+        if prefix is not None:
+            await prefix.claim()
         for copy in manifest.partitions:
             partition = node.partitions.find_by_id(*copy.key)
             log = partition.log
+            is_tiered = log.config.remote_storage_enable
+            offloader = Offloader(partition, prefix) if prefix and is_tiered else None
             first_offset = min([copy.start_offset, *(one.start_offset for one in copy.pieces[:1])])
             if first_offset:
                 log.truncate_fully_and_start_at(first_offset)
@@ -199,9 +231,14 @@ async def _write_logs(
             for piece in copy.pieces:
                 _append_piece(log, target, piece, progress, node.clock.now_ms())
                 await anyio.lowlevel.checkpoint()  # Ctrl-C
+                if offloader is not None:
+                    if piece is copy.pieces[-1]:  # Else each partition would leave a segment here.
+                        log.roll()
+                    await offloader.move_closed_segments()
             epoch, now_ms = partition.leader_epoch, node.clock.now_ms()
             _fill(log, end_offset=copy.end_offset, leader_epoch=epoch, now_ms=now_ms)
             log.delete_records_before(copy.start_offset)
+    return prefix
 
 
 def _append_piece(

@@ -1,6 +1,6 @@
-"""`BackupHolds`: what running backups ask of this broker: to pause writes, and not to compact.
+"""`BackupHolds`: running backups pause writes, and hold compaction and remote retention.
 
-Both end by themselves, so a backup that dies harms nobody. They only help a backup to finish:
+All three end by themselves, so a backup that dies harms nobody. They only help a backup to finish:
 it checks for itself that nothing was written or compacted.
 """
 
@@ -25,6 +25,8 @@ class BackupHolds:
         """While there is one, connections `enqueue` instead of serving `WRITES`."""
         self.holds: dict[UUID, asyncio.TimerHandle] = {}
         """While there is one, the cleaner replaces no segment."""
+        self.retention_holds: dict[UUID, asyncio.TimerHandle] = {}
+        """While there is one, no remote record expires. That takes no space on the disk."""
         self.cleanings: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         """By log: how often the cleaner has replaced segments."""
         self._waiting: list[Callable[[], None]] = []
@@ -43,11 +45,11 @@ class BackupHolds:
 
     def hold(self, backup_id: UUID, duration_ms: int) -> None:
         """Keep the cleaner waiting from now on for so long; 0 ends this backup's hold."""
-        if timer := self.holds.pop(backup_id, None):
-            timer.cancel()
-        if duration_ms:
-            loop = asyncio.get_running_loop()
-            self.holds[backup_id] = loop.call_later(duration_ms / 1000, self.hold, backup_id, 0)
+        _renew(self.holds, backup_id, duration_ms)
+
+    def hold_retention(self, backup_id: UUID, duration_ms: int) -> None:
+        """Keep remote records from now on for so long; 0 ends this backup's hold."""
+        _renew(self.retention_holds, backup_id, duration_ms)
 
     def enqueue(self, resume: Callable[[], None]) -> None:
         """Call `resume` once, when the last pause has ended."""
@@ -55,3 +57,11 @@ class BackupHolds:
 
     def note_cleaning(self, log: object) -> None:
         self.cleanings[log] = self.cleanings.get(log, 0) + 1
+
+
+def _renew(holds: dict[UUID, asyncio.TimerHandle], backup_id: UUID, duration_ms: int) -> None:
+    if timer := holds.pop(backup_id, None):
+        timer.cancel()
+    if duration_ms:
+        loop = asyncio.get_running_loop()
+        holds[backup_id] = loop.call_later(duration_ms / 1000, holds.pop, backup_id)

@@ -20,6 +20,7 @@ from typing import Final, Self
 import anyio
 
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.tiering_keys import STORE_URL
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause
 
@@ -44,6 +45,7 @@ class Broker:
     is deleted afterwards, unless `data_dir` names one to keep. `properties` are broker settings in
     Kafka's spelling. A program that ends without closing it waits until its logs are closed.
     With `http` (HOST:PORT), a child process serves metrics and health at `http_url`.
+    `remote_storage` is a folder or s3://bucket/prefix for the old segments of tiered topics.
     """
 
     def __init__(
@@ -53,6 +55,7 @@ class Broker:
         data_dir: str | Path | None = None,
         properties: Mapping[str, str] | None = None,
         http: str | None = None,
+        remote_storage: str | Path | None = None,
     ) -> None:
         self._http = http
         self._data_dir = data_dir
@@ -60,6 +63,7 @@ class Broker:
             **DEV_PROPERTIES,
             "listeners": f"PLAINTEXT://127.0.0.1:{port}",
             **(properties or {}),
+            **({} if remote_storage is None else {STORE_URL: str(remote_storage)}),
         }
         self._thread: _BrokerThread | None = None
         self._bootstrap = ""

@@ -32,7 +32,6 @@ from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.format_versions import check_metadata_formats
 from flowlog.broker.controller.image import (
-    FEATURES,
     METADATA_VERSION,
     UNFENCE,
     MetadataImage,
@@ -57,12 +56,12 @@ from flowlog.broker.controller.producer_ids import (
 from flowlog.broker.controller.records import (
     BrokerEndpoint,
     BrokerRegistrationChangeRecord,
-    FeatureRange,
     MetadataRecord,
     RegisterBrokerRecord,
     TopicRecord,
 )
 from flowlog.broker.controller.snapshot import SnapshotFolder, partition_record
+from flowlog.broker.controller.tiered_topics import check_needs_no_store, supported_features
 from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
@@ -193,6 +192,7 @@ class Node:
                 self.group_commit,
                 self.clock,
                 self.expiry,
+                self.backups,
             )
         elif tiered := [log.name for log in self.directory.all() if log.has_remote_part]:
             raise ConfigError(
@@ -200,6 +200,13 @@ class Node:
                 hint="start with the same --remote-storage as before, even if it is unreachable",
             )
         return self.tiering
+
+    async def check_store(self) -> None:
+        """Once the metadata is loaded, raise ConfigError if the store is missing or foreign."""
+        if self.tiering is None:
+            check_needs_no_store(self.controller.image, self.node_id)
+        else:
+            await self.tiering.refuse_foreign_store()
 
     def _min_isr(self, topic: str) -> int:
         value = self.configs.topic_values(topic)["min.insync.replicas"]
@@ -648,10 +655,7 @@ class Node:
                     incarnation_id=uuid4(),
                     broker_epoch=image.offset,
                     end_points=endpoints,
-                    features=tuple(
-                        FeatureRange(feature.name, feature.min_level, feature.max_level)
-                        for feature in FEATURES.values()
-                    ),
+                    features=supported_features(has_store=self.tiering is not None),
                     rack=self.config.string("broker.rack") or None,
                     log_dirs=self.directory.directory_ids,
                 ),

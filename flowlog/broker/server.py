@@ -171,8 +171,8 @@ class BrokerServer:
         stack.push_async_callback(node.group_commit.close)
         if (tiering := node.open_tiering()) is not None:
             stack.callback(tiering.close)
-            if node.quorum is None:
-                await tiering.refuse_foreign_store()
+        if node.quorum is None:
+            await node.check_store()
         node.controller.add_listener(self._disconnect_removed_users)
         if not self.config.boolean(START_ANEW):
             node.directory.check_anew_finished()
@@ -254,8 +254,8 @@ class BrokerServer:
         if not config.string("cluster.id"):
             self._tasks.start_soon(agree_on_id, quorum, config.text(VOTERS) or "", adopt)
         await quorum.wait_caught_up()
-        if node.tiering is not None:  # Only now is the cluster's id final.
-            await node.tiering.refuse_foreign_store()
+        await node.check_store()  # Only now is the cluster's id final.
+        if node.tiering is not None:
             cluster.fetcher.find_remote_part = node.tiering.find_remote_part
         node.open_partitions()
         self._serve_all(node, topics)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -41,6 +42,7 @@ PARTITION_COLUMNS: Final = (
     Column("copies"),
     Column("aborted_transactions", "number"),
 )
+NO_STORE: Final = "none"
 LOSSES: Final = {
     "behind": "no survivor was in sync, so the records after end_offset are lost",
     "lost": "no survivor has any record, so they begin again empty",
@@ -66,6 +68,11 @@ LOSSES: Final = {
     help="With several survivors: the survey of each, this one's too.",
 )
 @options.broker_settings("A broker setting for internal topics that the metadata lacks.")
+@click.option(
+    "--remote-storage",
+    metavar="URL",
+    help="The brokers' remote storage, which the new cluster takes over; `none` if it is lost.",
+)
 @click.option("--apply", is_flag=True, help="Rewrite the folder; without this only show the plan.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def command(
@@ -73,6 +80,7 @@ def command(
     save: Path | None,
     survey_files: tuple[Path, ...],
     properties: tuple[str, ...],
+    remote_storage: str | None,
     apply: bool,
     yes: bool,
 ) -> None:
@@ -107,6 +115,7 @@ def command(
     elif not apply:
         raise ConfigError("a recovery of this folder was interrupted", hint="--apply finishes it")
     _show(chosen, plan)
+    _check_store(chosen, plan, remote_storage, apply=apply)
     if not apply:
         chosen.note("nothing was changed; add --apply to recover")
         return
@@ -114,11 +123,54 @@ def command(
         if not yes:
             confirm("recover", "this gives up all that only the other nodes have")
         applying.begin(files, paths, plan)
+    if remote_storage not in (None, NO_STORE):
+        _take_over(plan, remote_storage, only_check=False)
     applying.finish(files, paths, plan)
     chosen.note(
         f"recovered: this folder is in cluster {plan.cluster_id}, whose only voter is node"
         f" {plan.voter.node_id}. Start that node as before; all others --join it"
     )
+
+
+def _check_store(chosen: Options, plan: Plan, place: str | None, *, apply: bool) -> None:
+    """The operator must name the store, so that a rehearsal never takes a running cluster's."""
+    from flowlog.broker.controller.tiered_topics import HAS_STORE, tiered_topics
+
+    image = plan.source.metadata.snapshot().image()
+    tiered = set(tiered_topics(image))
+    if count := sum(p.topic in tiered and p.state in ("behind", "lost") for p in plan.partitions):
+        chosen.note(
+            f"warning: {plural(count, 'tiered partition')} may have remote records after"
+            " end_offset. Those stay in the store, but are not served"
+        )
+    if place is None and any(HAS_STORE.name in one.features for one in image.brokers.values()):
+        problem = "the brokers have remote storage, which the new cluster must take over"
+        hint = f"add their --remote-storage URL, or --remote-storage {NO_STORE} if it is lost"
+        if apply:
+            raise ConfigError(problem, hint=hint)
+        chosen.note(f"{problem}: {hint}")
+    elif place not in (None, NO_STORE):
+        _take_over(plan, place, only_check=True)
+        chosen.note(f"the new cluster takes {place} over, and the old one can no longer use it")
+
+
+def _take_over(plan: Plan, place: str, *, only_check: bool) -> None:
+    from flowlog.base.object_store.places import open_store
+    from flowlog.broker.tiering.ownership import OWNER, Owner, take_over
+    from flowlog.broker.tiering.segment_objects import unseal
+
+    old, new = plan.source.cluster_id, plan.cluster_id
+    with closing(open_store(place)) as store:
+        content = store.read_durable(OWNER)
+        owner = None if content is None else unseal(store, OWNER, content, Owner).cluster_id
+        if owner not in (old, new):
+            raise ConfigError(
+                f"{store.name} belongs to {f'cluster {owner}' if owner else 'no cluster'}, but"
+                f" this folder is from cluster {old}",
+                hint=f"give the brokers' --remote-storage, or {NO_STORE} if it is lost",
+            )
+        if not only_check:
+            take_over(store, old_cluster_id=old, new_cluster_id=new)
 
 
 def _settings(properties: Sequence[str]) -> dict[str, str]:

@@ -24,7 +24,7 @@ from flowlog.cli.processes.children import (
     StopRequested,
     stop_signals,
 )
-from flowlog.cli.processes.session import DevSession, wait_event
+from flowlog.cli.processes.session import STORE_URL, DevSession, wait_event
 from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.console.mount import chosen_mode
@@ -120,6 +120,11 @@ class Watcher:
     show_default=True,
     help="Number of brokers in the cluster; 3 tolerate one failure.",
 )
+@click.option(
+    "--remote-storage",
+    metavar="URL",
+    help="Where tiered topics keep old segments; a folder beside the data if not given.",
+)
 @options.broker_settings("A broker setting, by its Kafka name.")
 @click.option(
     "--http",
@@ -139,6 +144,7 @@ def command(
     port: int,
     data_dir: str | None,
     brokers: int,
+    remote_storage: str | None,
     properties: tuple[str, ...],
     http: str | None,
     broker_http: str | None,
@@ -157,6 +163,8 @@ def command(
     for name, flag in ("listeners", "--port"), ("log.dirs", "--data"), ("log.dir", "--data"):
         if name in settings:
             raise click.UsageError(f"use {flag} in place of -X {name}")
+    if remote_storage is not None:
+        settings[STORE_URL] = remote_storage
     session = DevSession(
         port=port,
         data_dir=None if data_dir is None else Path(data_dir),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import click
@@ -23,20 +24,37 @@ from .output import emit
 @click.option(
     "--node-id", type=click.IntRange(0, 2**31 - 1), default=1, help="The broker's id (default 1)."
 )
-def command(place: str, data_dir: str, number: int | None, node_id: int) -> None:
+@click.option(
+    "--remote-storage",
+    metavar="URL",
+    help="A new prefix or folder for the tiered topics. Without it, they become ordinary topics.",
+)
+def command(
+    place: str, data_dir: str, number: int | None, node_id: int, remote_storage: str | None
+) -> None:
     """Make the data directory of a first broker from a backup.
 
     TARGET is a folder or s3://bucket/prefix. The broker has the only replica of every partition,
     and others then join it. Transactions that were open are aborted.
     """
     from flowlog.backup.restoring import restore
+    from flowlog.base.object_store.places import open_store
 
     if not data_dir:
         raise click.UsageError("--data-dir is empty")
-    with opened(place) as target, shown("restoring (MB)") as done:
+    remote = nullcontext() if remote_storage is None else closing(open_store(remote_storage))
+    with remote as store, opened(place) as target, shown("restoring (MB)") as done:
         manifest = target.manifest(number)
         try:
-            restore(target, manifest, Path(data_dir), node_id=node_id, progress=done)
+            restore(
+                target,
+                manifest,
+                Path(data_dir),
+                node_id=node_id,
+                progress=done,
+                store=store,
+                notice=lambda text: say(f"warning: {text}"),
+            )
         except OSError as error:
             raise FlowlogError(
                 f"cannot restore into {data_dir}: {error}", code="STORAGE"
@@ -45,6 +63,7 @@ def command(place: str, data_dir: str, number: int | None, node_id: int) -> None
     emit(chosen, COLUMNS, [row_of(manifest)])
     chosen.note("the restored cluster has a new id, so back it up to a new target")
     words = ["flowlog", "broker", "--data-dir", data_dir, "--node-id", str(node_id)]
+    words += ["--remote-storage", remote_storage] if remote_storage else []
     for name, value in sorted(manifest.broker_settings.items()):
         words += ["-X", f"{name}={value}"]
     if manifest.broker_settings or not chosen.quiet:  # The default retention may delete records.

@@ -31,6 +31,15 @@ PARTITION_COLUMNS = (
     Column("end_offset", "number"),
     Column("records", "count"),
 )
+TIER_COLUMNS = (
+    Column("partition", "number"),
+    Column("local_start_offset", "number"),
+    Column("local_bytes", "bytes"),
+    Column("remote_end_offset", "number"),
+    Column("remote_bytes", "bytes"),
+    Column("pending_bytes", "bytes"),
+    Column("upload_lag_seconds", "seconds", wide=True),
+)
 SETTING_COLUMNS = (
     Column("name"),
     Column("value"),
@@ -46,6 +55,7 @@ def describe_with_readers(
     """A topic's full description, with stable field names; raises TOPIC_NOT_FOUND.
 
     `records` and `groups` are None if they are unknown, because a partition's offsets are.
+    Only a tiered topic has `tiers`.
     """
     from flowlog.client.configs import ResourceKind, describe_settings
     from flowlog.client.topics import describe_topic
@@ -54,6 +64,7 @@ def describe_with_readers(
     partitions = [_partition_row(partition) for partition in detail.partitions]
     settings = describe_settings(cluster, ResourceKind.TOPIC, topic)
     is_online = all(one.range is not None for one in detail.partitions)
+    is_tiered = any((s.name, s.value) == ("remote.storage.enable", "true") for s in settings)
     return {
         "topic": topic,
         "topic_id": detail.topic_id,
@@ -63,6 +74,7 @@ def describe_with_readers(
         "records": sum(row["records"] for row in partitions) if is_online else None,
         "settings": [setting_row(s) for s in settings if all_settings or not s.is_default],
         "partitions": partitions,
+        **({"tiers": _tier_rows(cluster, topic, detail.partitions)} if is_tiered else {}),
         "groups": (_reader_rows(cluster, topic) if is_online else None) if groups else [],
     }
 
@@ -72,12 +84,13 @@ def topic_sections(chosen: Options, document: Row) -> list[str]:
     tables = [
         ("settings", SETTING_COLUMNS),
         ("partitions", PARTITION_COLUMNS),
+        ("tiers", TIER_COLUMNS),
         ("groups", GROUP_COLUMNS),
     ]
     return [
         table_section(chosen, title, columns, document[title])
         for title, columns in tables
-        if document[title]
+        if document.get(title)
     ]
 
 
@@ -104,6 +117,26 @@ def _partition_row(partition: Any) -> dict[str, Any]:
         "end_offset": bounds.end if bounds else None,
         "records": bounds.record_count if bounds else None,
     }
+
+
+def _tier_rows(cluster: Any, topic: str, partitions: Any) -> list[dict[str, Any]]:
+    from msgspec.structs import asdict
+
+    from flowlog.client.log_dirs import topic_tiers
+
+    leaders = {one.number: one.leader for one in partitions if one.range}
+    return [asdict(one) for one in topic_tiers(cluster.wire, topic, leaders).values()]
+
+
+def _note_tiers(chosen: Options, document: Row) -> None:
+    if count := document["partition_count"] - len(document["tiers"]):
+        chosen.note(
+            f"the tiers of {plural(count, 'partition')} are not known. A flowlog leader reports"
+            " them after a second, to users with Describe on the cluster"
+        )
+    for row in document["tiers"]:
+        if row["problem"]:
+            chosen.note(f"warning: {row['topic']}-{row['partition']}: {row['problem']}")
 
 
 def setting_row(setting: Any) -> dict[str, Any]:
@@ -178,6 +211,8 @@ def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
     described = describe_with_readers(cluster, topic, all_settings=all_settings, groups=groups)
     sections = topic_sections(chosen, described)
     emit_document(chosen, described, sections, summary=topic_summary(described))
+    if "tiers" in described:
+        _note_tiers(chosen, described)
     health = chosen.completed("flowlog cluster health")
     unknown = [row for row in described["partitions"] if row["end_offset"] is None]
     if led := [f"{topic}-{row['partition']}" for row in unknown if row["leader"] is not None]:

@@ -24,7 +24,7 @@ from .errors import (
     is_transient,
     refusal,
 )
-from .log_dirs import describe_log_dirs, stalled_replicas
+from .log_dirs import broker_tiers, describe_log_dirs, stalled_replicas
 from .mismatch import probe
 from .permissions import Permission
 from .placement import Replicas, TopicPartition
@@ -203,7 +203,7 @@ class ClusterAdmin:
             if not broker.is_away:
                 try:
                     probe((broker.address,))
-                    found += self.set_aside_on(broker)
+                    found += self.set_aside_on(broker) + self.tiering_problems_on(broker)
                 except ClientError as error:
                     whose = ", which it advertises" if isinstance(error, UnreachableError) else ""
                     found.append(
@@ -241,6 +241,28 @@ class ClusterAdmin:
             )
             for row in describe_log_dirs(self._wire, broker.address, {})
             for one in row.set_aside
+        ]
+
+    def tiering_problems_on(self, broker: Broker) -> list[Problem]:
+        """Why this broker cannot use its remote storage, and remote records that are set aside."""
+        if (tiers := broker_tiers(self._wire, broker.address, {})) is None:
+            return []
+        led = {f"{one.topic}-{one.partition}": one for one in tiers.partitions}
+        failing = tiers.problems | {name: one.problem for name, one in led.items() if one.problem}
+        if tiers.store in failing:  # That explains the others.
+            failing = {tiers.store: failing[tiers.store]}
+        return [
+            Problem("remote-storage", subject, f"broker {broker.node_id}: {problem}")
+            for subject, problem in failing.items()
+        ] + [
+            Problem(
+                "remote-set-aside",
+                name,
+                f"its leader's log does not continue {one.aside_bytes:,} bytes in {tiers.store}."
+                " The log line tiering.aside names the objects",
+            )
+            for name, one in led.items()
+            if one.aside_bytes
         ]
 
     def describe(self, partitions: Sequence[PartitionState] | None = None) -> ClusterState:

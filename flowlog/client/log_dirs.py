@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -10,8 +11,9 @@ import msgspec
 from flowlog.wire import messages
 from flowlog.wire.set_aside import decode_set_aside
 from flowlog.wire.stalled import StalledReplica
+from flowlog.wire.tiers import BrokerTiers, PartitionTiers
 
-from .errors import refusal
+from .errors import ClientError, refusal
 from .offsets import Partition
 from .permissions import Permission
 from .settings import Address
@@ -45,13 +47,7 @@ def describe_log_dirs(
     Raises:
         ClientError: the broker refuses or does not respond.
     """
-    m = messages.describe_log_dirs
-    rows = [m.DescribableLogDirTopic(topic=name, partitions=tuple(topics[name])) for name in topics]
-    response = wire.call(broker, m.DescribeLogDirsRequest(topics=rows), (1, 4))
-    if code := response.error_code:
-        raise refusal(
-            code, "describe the data directories", needs=[Permission("Describe", "cluster")]
-        )
+    response = _ask(wire, broker, topics)
     return [
         LogDir(
             row.log_dir,
@@ -68,3 +64,36 @@ def describe_log_dirs(
         )
         for row in response.results
     ]
+
+
+def broker_tiers(
+    wire: WireClient, broker: Address | int, topics: Mapping[str, Collection[int]]
+) -> BrokerTiers | None:
+    """Its tiered storage, or None if it has none. No topics means all. Raises ClientError."""
+    found = _ask(wire, broker, topics, include_tiers=True).tiers
+    return msgspec.json.decode(found, type=BrokerTiers) if found else None
+
+
+def topic_tiers(
+    wire: WireClient, topic: str, leaders: Mapping[int, int | None]
+) -> dict[int, PartitionTiers]:
+    """By partition, as `leaders` is. It lacks those whose leader refuses or does not answer."""
+    found: dict[int, PartitionTiers] = {}
+    for node in {node for node in leaders.values() if node is not None}:
+        with suppress(ClientError):
+            if tiers := broker_tiers(wire, node, {topic: leaders}):
+                found |= {one.partition: one for one in tiers.partitions}
+    return dict(sorted(found.items()))
+
+
+def _ask(
+    wire: WireClient, broker: Address | int, topics: Mapping[str, Collection[int]], **fields: Any
+) -> Any:
+    m = messages.describe_log_dirs
+    rows = [m.DescribableLogDirTopic(topic=name, partitions=tuple(topics[name])) for name in topics]
+    response = wire.call(broker, m.DescribeLogDirsRequest(topics=rows, **fields), (1, 4))
+    if code := response.error_code:
+        raise refusal(
+            code, "describe the data directories", needs=[Permission("Describe", "cluster")]
+        )
+    return response

@@ -37,6 +37,8 @@ class Question(msgspec.Struct, frozen=True):
     with_metadata: bool = False
     completed: CompletedBackup | None = None
     """The active controller records its time in the metadata."""
+    retention_hold_ms: Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)] = 0
+    """No remote record expires for so long."""
 
 
 class LogState(msgspec.Struct, frozen=True, array_like=True):

@@ -1278,7 +1278,8 @@ class describe_log_dirs:
             topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None
             backup_question: Bytes
             include_stalled: bool
-            def __init__(self, *, topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None = ..., backup_question: Bytes = ..., include_stalled: bool = ...) -> None: ...
+            include_tiers: bool
+            def __init__(self, *, topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None = ..., backup_question: Bytes = ..., include_stalled: bool = ..., include_tiers: bool = ...) -> None: ...
     class response:
         class DescribeLogDirsPartition:
             partition_index: int
@@ -1305,7 +1306,8 @@ class describe_log_dirs:
             results: Sequence[describe_log_dirs.response.DescribeLogDirsResult]
             backup_answer: Bytes
             stalled: Bytes
-            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., results: Sequence[describe_log_dirs.response.DescribeLogDirsResult] = ..., backup_answer: Bytes = ..., stalled: Bytes = ...) -> None: ...
+            tiers: Bytes
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., results: Sequence[describe_log_dirs.response.DescribeLogDirsResult] = ..., backup_answer: Bytes = ..., stalled: Bytes = ..., tiers: Bytes = ...) -> None: ...
     DescribableLogDirTopic = describe_log_dirs.request.DescribableLogDirTopic
     DescribeLogDirsRequest = describe_log_dirs.request.DescribeLogDirsRequest
     DescribeLogDirsPartition = describe_log_dirs.response.DescribeLogDirsPartition

@@ -108,10 +108,12 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
     "DescribeLogDirsRequest": (
         _own("backup_question", "bytes", 27_000, b""),
         _own("include_stalled", "bool", 27_001, False),
+        _own("include_tiers", "bool", 27_002, False),
     ),
     "DescribeLogDirsResponse": (
         _own("backup_answer", "bytes", 27_000, b""),
         _own("stalled", "bytes", 27_001, b""),
+        _own("tiers", "bytes", 27_002, b""),
     ),
     "DescribeClusterRequest": (_own("include_flowlog_version", "bool", 27_000, False),),
     "DescribeClusterResponse": (_own("flowlog_version", "string", 27_000, ""),),
@@ -123,7 +125,7 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
 }
 """flowlog's own tagged fields, by struct, with its API if the name is common. Kafka's tags start at 0.
 
-See `unread`, `set_aside`, `stalled`, `backup`, `client.broker_versions` and `broker.raft.founding`.
+See `unread`, `set_aside`, `stalled`, `tiers`, `backup`, `client.broker_versions` and `broker.raft.founding`.
 """
 
 

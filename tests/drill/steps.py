@@ -235,6 +235,35 @@ def lose_quorum(deployment):
         deployment.start_clients()
 
 
+def tier_a_topic(deployment):
+    """The topic exists before the store does. It is deleted at the end, so that Kafka can join."""
+    shell, numbers = deployment.shell, [str(number) for number in range(1, 20_001)]
+    sizes = "-c segment.bytes=100000 -c local.retention.bytes=1"
+    shell.run(f"flowlog topics create events -p 1 -r 3 {sizes} --profile admin")
+    shell.write("events.txt", "\n".join(numbers))
+    shell.run("flowlog produce events -X batch.size=20000 --profile admin < events.txt")
+    with following("operating/tiered-storage", "Turn it on in a running cluster") as guide:
+        guide.says("Add the store to `[broker]` in `flowlog.toml`")
+        store = guide.block("toml").replace("/mnt/", "mnt/")
+        shell.edit("flowlog.toml", r"^\[broker\]\n", f"[broker]\n{store}")
+        guide.says("restart the brokers one at a time")
+        restart_brokers(deployment)
+        shell.run(guide.next("topics alter"))
+        eventually(_has_remote_part, deployment, guide.next("topics describe"))
+    read = shell.run(
+        "flowlog consume events --from start --exit-at-end -q -o jsonl --profile admin"
+    )
+    assert [str(json.loads(line)["value"]) for line in read.splitlines()] == numbers
+    shell.run("flowlog topics delete events --yes --profile admin")
+    objects = shell.folder / "mnt/tiered/prod/topics"
+    eventually(lambda _: expect(not any(objects.iterdir()), "objects are left"), deployment)
+
+
+def _has_remote_part(deployment, describe):
+    tiers = json.loads(deployment.shell.run(f"{describe} -q -o json")).get("tiers")
+    expect(tiers and tiers[0]["local_start_offset"], f"all records are local: {tiers}")
+
+
 def move_to_kafka(deployment):
     shell = deployment.shell
     with following("operating/migrate", "Move a secured cluster to Apache Kafka") as guide:
@@ -292,5 +321,6 @@ STEPS = {
     "restore": back_up_and_restore,
     "restart": restart_brokers,
     "quorum": lose_quorum,
+    "tier": tier_a_topic,
     "kafka": move_to_kafka,
 }

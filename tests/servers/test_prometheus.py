@@ -132,6 +132,28 @@ def test_a_certificate_that_is_due_or_has_expired_raises_an_alert(tmp_path):
     check_rules(tmp_path, series, firing_by("instance", alerts, at="20m"))
 
 
+def test_uploads_that_lag_and_a_store_that_keeps_failing_raise_an_alert(tmp_path):
+    series = {
+        'upload_lag_seconds{job="stuck"}': "0+60x25",
+        'upload_lag_seconds{job="busy"}': "120x25",
+        'upload_lag_seconds{job="caught-up"}': "0+60x23 0x2",
+        'failing{job="down"}': "1x25",
+        'failing{job="stumbles"}': "0x22 1x3",
+        'errors_total{job="damaged", operation="read"}': "0+5x25",
+        'errors_total{job="once", operation="read"}': "0x19 1x6",
+        'errors_total{job="elections", operation="write"}': "0+1x25",
+        'set_aside_bytes{job="diverged"}': "9x25",
+    }
+    alerts = {
+        "stuck": "UploadsLagging",
+        "down": "RemoteStorageFailing",
+        "damaged": "RemoteStorageFailing",
+        "diverged": "RemoteRecordsSetAside",
+    }
+    rows = [{"series": f"flowlog_remote_{k}", "values": v} for k, v in series.items()]
+    check_rules(tmp_path, rows, firing_by("job", alerts, at="25m"))
+
+
 def firing_by(label, alerts, *, at):
     return {
         "expr": f'count by (alertname, {label}) (ALERTS{{alertstate="firing"}})',
@@ -181,10 +203,15 @@ def test_a_version_that_is_not_live_raises_no_alert_and_hides_none(tmp_path):
 def test_alerts_fire_for_a_stopped_worker_and_a_dead_broker(tmp_path):
     (tmp_path / "shop.py").write_text(APP)
     with ExitStack() as stack:
-        properties = {"group.initial.rebalance.delay.ms": "0"}
+        properties = {
+            "group.initial.rebalance.delay.ms": "0",
+            "remote.log.storage.url": str(tmp_path / "remote"),
+        }
         broker = BrokerProcess(tmp_path / "data", properties, arguments=["--http", "127.0.0.1:0"])
         stack.enter_context(broker)
-        create_topic(cluster_of(broker), NewTopic("orders", 2))
+        create_topic(
+            cluster_of(broker), NewTopic("orders", 2, 1, {"remote.storage.enable": "true"})
+        )
         worker = WorkerProcess(str(tmp_path / "shop.py"), broker.bootstrap, tmp_path, "worker", {})
         worker.start()
         process = worker.running()

@@ -37,6 +37,7 @@ from flowlog.broker.controller.records import (
     RemoveTopicRecord,
     TopicRecord,
 )
+from flowlog.broker.controller.tiered_topics import check_all_have_stores
 from flowlog.errors import ConfigError, KafkaError
 
 logger = logging.getLogger(__name__)
@@ -152,6 +153,8 @@ def check_tiering(
             raise ConfigError(f"{topic} cannot be tiered: the broker keeps its state there")
         was_tiered = topic_values(before, broker)[TOPIC_ENABLE] is True
         check_tiered_topic(values, was_tiered=was_tiered, has_store=given.boolean(SYSTEM_ENABLE))
+        if values[TOPIC_ENABLE] and not was_tiered:
+            check_all_have_stores(image)
     except ConfigError as error:
         raise invalid_config(error) from None
 

@@ -19,6 +19,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE
 from flowlog.broker.controller.brokers import COPIED_EPOCH, BrokerSessions, fence
 from flowlog.broker.controller.image import (
     METADATA_VERSION,
@@ -38,6 +39,7 @@ from flowlog.broker.controller.records import (
     MetadataRecord,
     UserScramCredentialRecord,
 )
+from flowlog.broker.controller.tiered_topics import supported_features
 from flowlog.broker.peers import Address, Dialer, is_gone
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetcher import ReplicaFetcher
@@ -118,6 +120,7 @@ class Cluster:
             quorum.cluster_id,
             self._heartbeats,
             rack=config.string("broker.rack") or None,
+            features=supported_features(has_store=config.boolean(SYSTEM_ENABLE)),
             directories=directories,
             applied_offset=lambda: quorum.applied,
             wants_fence=lambda: quorum.is_left_behind,

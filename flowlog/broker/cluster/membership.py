@@ -16,8 +16,7 @@ import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.logs import RARELY
-from flowlog.broker.controller.image import FEATURES
-from flowlog.broker.controller.records import BrokerEndpoint
+from flowlog.broker.controller.records import BrokerEndpoint, FeatureRange
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
@@ -46,6 +45,7 @@ class Membership:
         controller: ActiveController,
         *,
         rack: str | None,
+        features: Sequence[FeatureRange],
         directories: tuple[UUID, ...],
         applied_offset: Callable[[], int],
         wants_fence: Callable[[], bool],
@@ -61,6 +61,7 @@ class Membership:
         """Where clients and other brokers reach this one; to be set before `run`."""
         self._controller = controller
         self._rack = rack
+        self._features = features
         self._directories = directories
         self._applied_offset = applied_offset
         self._wants_fence = wants_fence
@@ -113,7 +114,7 @@ class Membership:
                     min_supported_version=feature.min_level,
                     max_supported_version=feature.max_level,
                 )
-                for feature in FEATURES.values()
+                for feature in self._features
             ),
             rack=self._rack,
             log_dirs=self._directories,

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.errors import KafkaError
+from flowlog.errors import ConfigError, KafkaError
 
 from .image import FENCE, KRAFT_VERSION, METADATA_VERSION, UNFENCE, MetadataImage, level
 from .leadership import lead_again, leads_any, leave_all
@@ -25,6 +25,7 @@ from .records import (
     RegisterBrokerRecord,
     UnregisterBrokerRecord,
 )
+from .tiered_topics import HAS_STORE, check_needs_no_store
 
 SESSION_MS: Final = 9_000
 RESERVED_DIRECTORIES: Final = 100
@@ -186,6 +187,11 @@ def _check_registration(image: MetadataImage, registration: Registration) -> Non
     ranges = {feature.name: feature for feature in registration.features}
     if METADATA_VERSION not in ranges:
         raise KafkaError(ErrorCode.invalid_registration, f"{METADATA_VERSION} is not supported")
+    if HAS_STORE.name not in ranges:
+        try:
+            check_needs_no_store(image, registration.node_id)
+        except ConfigError as error:
+            raise KafkaError(ErrorCode.unsupported_version, f"{error}; {error.hint}") from None
     for name in (*image.features, KRAFT_VERSION):
         wanted, given = level(image, name), ranges.get(name)
         if wanted and (given is None or not given.min_level <= wanted <= given.max_level):

@@ -6,9 +6,13 @@ Source: BrokerRegistrationRequest.json in apache/kafka; KIP-631.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any, Final
 
+from kio.schema.errors import ErrorCode
+
+from flowlog.base.logs import RARELY
 from flowlog.broker.controller.brokers import Registration, decide_registration
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.records import BrokerEndpoint, FeatureRange, MetadataRecord
@@ -20,12 +24,16 @@ API_KEY: Final = 62
 VERSIONS: Final = (4, 4)
 IS_FOR_NODES: Final = True
 
+logger = logging.getLogger(__name__)
+
 
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.broker_registration
     try:
         epoch = await _register(request, context)
     except KafkaError as error:
+        if error.error_code is ErrorCode.unsupported_version:  # The response has no message.
+            logger.warning("broker %d cannot register: %s", request.broker_id, error, extra=RARELY)
         return m.BrokerRegistrationResponse(error_code=error.error_code, broker_epoch=-1)
     return m.BrokerRegistrationResponse(broker_epoch=epoch)
 

@@ -2,7 +2,7 @@
 
 Versions 1-5. v3 adds a top-level error, v4 the file system's total and free bytes. A tagged field of our
 own lists the records that were set aside. Another makes it the question of a backup: see `wire/backup.py`.
-A third asks for the replicas that this broker fails to fetch.
+A third asks for the replicas that this broker fails to fetch, and a fourth for its tiered storage.
 Source: DescribeLogDirsRequest.json in apache/kafka; KIP-113, KIP-827.
 """
 
@@ -17,6 +17,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.handlers.common.backup import answer_backup
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.replication.partition import Partition
+from flowlog.broker.tiering.report import report_tiers
 from flowlog.wire import messages
 from flowlog.wire.set_aside import SetAside, encode_set_aside
 
@@ -31,6 +32,8 @@ def handle(request: Any, context: RequestContext) -> Any:
     if request.include_stalled and context.services.cluster is not None:
         stalled = msgspec.json.encode(context.cluster.fetcher.stalled())
         return m.DescribeLogDirsResponse(results=(), stalled=stalled)
+    if request.include_tiers:
+        return m.DescribeLogDirsResponse(results=(), tiers=_tiers(request, context))
     directories = context.services.partitions.directories
     by_folder: dict[str, dict[str, list[Partition]]] = {}
     for partition in _wanted(request, context):
@@ -50,6 +53,15 @@ def handle(request: Any, context: RequestContext) -> Any:
             for path, is_offline in directories.statuses()
         )
     )
+
+
+def _tiers(request: Any, context: RequestContext) -> bytes:
+    """No topics in the request means all, because other brokers then have nothing to list."""
+    services = context.services
+    if services.tiering is None:
+        return b""
+    replicas = _wanted(request, context) if request.topics else services.partitions.local_replicas()
+    return msgspec.json.encode(report_tiers(services.tiering, replicas))
 
 
 def _offline_row(path: str) -> Any:

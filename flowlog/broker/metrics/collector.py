@@ -26,6 +26,7 @@ from flowlog.wire.schema import api_name
 from .catalogue import OTHER, SERIES_MAX, Row, Snapshot, with_certificates
 from .group_lag import GroupLags
 from .slices import Slices
+from .tiers import tier_metrics
 
 PROBE_S: Final = 0.1
 DISK_WAIT_S: Final = 1.0
@@ -88,6 +89,7 @@ class Collector:
         found = await self._lags.snapshot(slices)
         found |= await self._topics(slices)
         found |= await self._disk_space()
+        found |= await tier_metrics(self._services, slices)
         values = self._cluster_values() | await self._partition_values(slices)
         found |= {name: [((), value)] for name, value in values.items()}
         found["broker_info"] = [((str(self._services.node_id), self._services.cluster_id), 1)]

@@ -13,6 +13,7 @@ import anyio
 
 from flowlog.base.backoff import Backoff
 from flowlog.base.object_store import ObjectStore
+from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.storage.log_manager import LogManager
 
@@ -36,9 +37,16 @@ class Counters:
 class Remote:
     """Its coroutines raise ObjectStoreError."""
 
-    def __init__(self, store: ObjectStore, config: BrokerConfig, directories: LogManager) -> None:
+    def __init__(
+        self,
+        store: ObjectStore,
+        config: BrokerConfig,
+        directories: LogManager,
+        backups: BackupHolds,
+    ) -> None:
         self.store = store
         self.directories = directories
+        self.backups = backups
         self.counters = Counters()
         self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
         self.owner: Owner | None = None

@@ -282,7 +282,8 @@ class LeaderTask(ReplicaTask):
                 high_watermark=self.replica.high_watermark,
                 log_start_offset=log.log_start_offset,
             )
-            self._move_start(start_offset)
+            if not self._remote.backups.retention_holds:
+                self._move_start(start_offset)
         return False
 
     async def _sweep(self) -> bool:

@@ -14,6 +14,7 @@ from flowlog.base.clock import Clock, ExpiryTime
 from flowlog.base.logs import RARELY
 from flowlog.base.object_store import ObjectStoreError
 from flowlog.base.object_store.places import open_store
+from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import STORE_URL
 from flowlog.broker.controller.image import MetadataImage
@@ -50,9 +51,10 @@ class Tiering:
         group_commit: GroupCommit,
         clock: Clock,
         expiry: ExpiryTime,
+        backups: BackupHolds,
     ) -> None:
         self.store = open_store(config.string(STORE_URL), is_private=True, fails_fast=True)
-        self._remote = Remote(self.store, config, partitions.directories)
+        self._remote = Remote(self.store, config, partitions.directories, backups)
         self.counters = self._remote.counters
         threads = StoreThreads(config.integer("remote.log.reader.threads"))
         cache_bytes = config.integer("remote.log.reader.cache.bytes")

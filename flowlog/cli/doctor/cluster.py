@@ -27,6 +27,8 @@ _REMEDIES: Final = {
     "offline": "nobody can read or write them. Start the brokers that have their replicas",
     "under-replicated": "start the brokers that are down. If all run, wait for them to catch up",
     "move-stalled": "remove the cause, or run flowlog cluster reassign --cancel",
+    "remote-storage": "old records may be unreadable, and the disks fill until uploads work again",
+    "remote-set-aside": "these records are kept, but not served. Save them with flowlog log dump",
 }
 
 
@@ -38,13 +40,9 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
         state = admin.describe()
         stalled = admin.stalled_moves(state)
     after_ms, cluster_ms = clock.now_ms(), state.quorum.time_ms if state.quorum else None
-    kinds: defaultdict[str, list[Problem]] = defaultdict(list)
-    for problem in state.problems(after_ms) + stalled:
-        kinds[problem.problem].append(problem)
-    for kind, problems in kinds.items():
-        message = f"{kind}: {listed([one.subject for one in problems])} ({problems[0].detail})"
-        yield Finding(kind, "failed", message, _REMEDIES.get(kind, ""), "flowlog cluster health")
-    if not kinds and state.quorum is not None:
+    problems = state.problems(after_ms) + stalled
+    yield from _by_kind(problems)
+    if not problems and state.quorum is not None:
         partitions = plural(len(state.partitions), "partition")
         message = f"node {state.quorum.leader} leads the quorum; {partitions}, all in sync"
         yield Finding("health", "ok", message)
@@ -56,6 +54,23 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
             "timestamps, windows and lag depend on them: run NTP on both",
         )
     yield from guarded("set-aside", partial(_set_aside, cluster, state.brokers))
+    yield from guarded("remote-storage", partial(_remote_storage, cluster, state.brokers))
+
+
+def _by_kind(found: Sequence[Problem]) -> Iterator[Finding]:
+    kinds: defaultdict[str, list[Problem]] = defaultdict(list)
+    for problem in found:
+        kinds[problem.problem].append(problem)
+    for kind, problems in kinds.items():
+        subjects = list(dict.fromkeys(one.subject for one in problems))
+        message = f"{kind}: {listed(subjects)} ({problems[0].detail})"
+        yield Finding(kind, "failed", message, _REMEDIES.get(kind, ""), "flowlog cluster health")
+
+
+def _remote_storage(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]:
+    with closing(ClusterAdmin(cluster.settings)) as admin:
+        found = [one for b in brokers if not b.is_away for one in admin.tiering_problems_on(b)]
+    yield from _by_kind(found)
 
 
 def _set_aside(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]:

@@ -98,6 +98,8 @@ def verify_command(paths: tuple[str, ...], records: bool, compacted: bool) -> in
         f"{plural(tally.segment_count, 'segment')}, {batches}, {short_size(tally.size_bytes)}: "
         + (plural(count, "finding") if count else "nothing is wrong")
     )
+    if tally.tiered_count:
+        chosen.note(f"the remote part of {plural(tally.tiered_count, 'log')} was not checked")
     for lost in tally.lost:
         chosen.note(
             f"{lost.path}: offsets {lost.start} to {lost.end - 1} are lost, those before them and "

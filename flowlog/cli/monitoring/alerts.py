@@ -117,6 +117,31 @@ ALERTS: Final = (
         "Lower the retention of the topics with the largest `flowlog_log_size_bytes`, or add space.",
     ),
     Alert(
+        "FlowlogUploadsLagging",
+        "warning",
+        "5m",
+        "max by (job, topic) (flowlog_remote_upload_lag_seconds) > 900",
+        "A segment of {{ $labels.topic }} has waited over 15 minutes for its upload.",
+        "The disks fill meanwhile. `flowlog topics describe` shows the error. Without one, look for an open transaction or a low upload rate.",
+    ),
+    Alert(
+        "FlowlogRemoteStorageFailing",
+        "warning",
+        "5m",
+        'sum without (operation) (increase(flowlog_remote_errors_total{operation="read"}[3m])) > 0'
+        " or flowlog_remote_failing > 0",
+        "{{ $labels.instance }} keeps failing to use its remote storage.",
+        "Old records may be unreadable. `flowlog cluster health` or the `tiering.` lines of its log have the cause.",
+    ),
+    Alert(
+        "FlowlogRemoteRecordsSetAside",
+        "critical",
+        "0m",
+        "sum by (job, topic) (flowlog_remote_set_aside_bytes) > 0",
+        "Remote storage has records of {{ $labels.topic }} that their partition's leader lacks.",
+        "The log line `tiering.aside` names the objects. Save them with `flowlog log dump`, and discard them as it says.",
+    ),
+    Alert(
         "FlowlogSlowDisk",
         "warning",
         "10m",

@@ -79,6 +79,12 @@ ROWS: Final = {
         _top("Size of all replicas", "bytes", "sum", "flowlog_log_size_bytes", "topic"),
         Panel("Free disk space", "bytes", "min by (instance, dir) (flowlog_disk_free_bytes)", _legend("instance", "dir")),
     ),
+    "Tiered storage": (
+        _top("Remote size", "bytes", "sum", "flowlog_remote_size_bytes", "topic"),
+        _top("Upload lag", "s", "max", "flowlog_remote_upload_lag_seconds", "topic"),
+        _rate("Uploads", "Bps", "flowlog_remote_uploaded_bytes_total", "instance"),
+        _rate("Downloads", "Bps", "flowlog_remote_downloaded_bytes_total", "instance"),
+    ),
     "Groups": (
         _top("Lag in seconds", "s", "max", "flowlog_group_lag_seconds", "group", "topic"),
         _top("Lag in records", "short", "max", "flowlog_group_lag_records", "group", "topic"),

@@ -27,6 +27,7 @@ _ADDRESS: Final = re.compile(r"(\[[0-9a-f:]+\]|[\w.-]+):(\d+)")
 # For local development: no initial rebalance delay, and topics are created on demand.
 NO_USERS: Final = {"FLOWLOG_HTTP_LOGINS": "token"}
 """These brokers have no users, whatever `flowlog.toml` says of another cluster."""
+STORE_URL: Final = "remote.log.storage.url"
 DEV_SETTINGS: Final[Mapping[str, str]] = {
     "auto.create.topics.enable": "true",
     "group.initial.rebalance.delay.ms": "0",
@@ -83,6 +84,8 @@ class DevSession:
         else:
             self.data_dir = data_path(self._chosen_dir).absolute()
             self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if self._settings.get("remote.log.storage.system.enable") != "false":
+            self._settings.setdefault(STORE_URL, str(self.data_dir / "remote-storage"))
         try:
             self._start_brokers()
         except BaseException:

@@ -15,7 +15,7 @@ from flowlog.client import topics as admin
 from flowlog.client.cluster_admin import PartitionState
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.direct.rows import grouped
-from flowlog.client.log_dirs import describe_log_dirs
+from flowlog.client.log_dirs import describe_log_dirs, topic_tiers
 from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
 from flowlog.errors import ConfigError, FlowlogError
@@ -26,6 +26,7 @@ from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged
 from ..sample import Sample
 
+_TIERED: Final = "remote.storage.enable"
 _DELETING_SETTINGS: Final = frozenset(("cleanup.policy", "retention.bytes", "retention.ms"))
 
 
@@ -127,6 +128,8 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
         }
         for one in detail.partitions
     ]
+    leaders = {one.number: one.leader for one in detail.partitions if one.range}
+    tiers = topic_tiers(context.cluster.wire, name, leaders) if size_bytes else {}
     groups = sample and [
         {"name": group_id, "state": group.summary.state, "is_app": group.is_app}
         | group.lag(name)._asdict()
@@ -140,6 +143,7 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
         "topic_id": detail.topic_id,
         **_rate(sample, name),
         "partitions": partitions,
+        "tiers": list(tiers.values()),
         "groups": None if sample and sample.groups_error else groups,
         "groups_problem": sample and _groups_problem(sample),
         "letters_of": max(owners, key=name_and_version, default=None),
@@ -186,6 +190,8 @@ def alter(
     summary = f"This changes {', '.join(keys)} of the topic {name}."
     if _DELETING_SETTINGS.intersection(keys):
         summary += " Records that the new value does not keep are deleted, which cannot be undone."
+    if _TIERED in keys and old.get(_TIERED) == "true" != values.get(_TIERED, "").lower():
+        summary += " Its records in remote storage are deleted, which cannot be undone."
     if is_internal(name):
         summary += (
             " An app or the brokers keep their state in this topic, and rely on its settings."

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, overload
 
 from flowlog.errors import ConfigError
@@ -258,6 +258,7 @@ class TableMethods(AppCore):
         remember: Duration = "7d",
         partitions: int | None = None,
         erasable: bool = False,
+        config: Mapping[str, str] | None = None,
     ) -> Aggregate[str, S]: ...
     @overload
     def aggregate(
@@ -270,6 +271,7 @@ class TableMethods(AppCore):
         remember: Duration = "7d",
         partitions: int | None = None,
         erasable: bool = False,
+        config: Mapping[str, str] | None = None,
     ) -> Aggregate[K, S]: ...
     def aggregate(
         self,
@@ -281,6 +283,7 @@ class TableMethods(AppCore):
         remember: Duration = "7d",
         partitions: int | None = None,
         erasable: bool = False,
+        config: Mapping[str, str] | None = None,
     ) -> Aggregate[Any, S]:
         """Declare an event-sourced aggregate, with the topics APP-NAME-commands, -events and -outcomes.
 
@@ -289,6 +292,7 @@ class TableMethods(AppCore):
             erasable: encrypt the events with a secret for each key, which `forget` destroys.
             remember: for at least this long, a command with a known id gets its first outcome again.
             partitions: the partition count of its topics, if they are created. It must never change.
+            config: more settings for its topic of events, if that is created; for example, to tier it.
         """
         return Aggregate(
             self,
@@ -299,6 +303,7 @@ class TableMethods(AppCore):
             remember=remember,
             partitions=partitions,
             erasable=erasable,
+            config=config,
         )
 
     @overload

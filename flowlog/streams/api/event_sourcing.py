@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -79,7 +79,15 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
         remember: Duration,
         partitions: int | None,
         erasable: bool = False,
+        config: Mapping[str, str] | None = None,
     ) -> None:
+        events_config = {**EVENTS_CONFIG, **(config or {})}
+        for setting, needed in EVENTS_CONFIG.items():
+            if str(events_config[setting]) != needed:
+                raise ConfigError(
+                    f"the events of aggregate {name} need {setting}={needed}",
+                    hint="to limit their disk space, use remote.storage.enable and local.retention.ms",
+                )
         if app.processing != "exactly_once":
             raise ConfigError(
                 f"aggregate {name} would decide commands twice after a crash",
@@ -114,7 +122,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
             skips_failures=app.on_error != STOP,
         )
         self.events: Stream[K, Any] = Stream(app, self._node)
-        self.commands: Topic[K, Any] = self._add_topics(partitions)
+        self.commands: Topic[K, Any] = self._add_topics(partitions, events_config)
         self._commands_of_steps = DeclaredTopic[K, Any](
             topics.commands, key_serde=key_serde, value_serde=model.commands.serde()
         )
@@ -125,7 +133,9 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
     def _as_node(self) -> DeciderNode:
         return self._node
 
-    def _add_topics(self, partitions: int | None) -> Topic[K, Any]:
+    def _add_topics(
+        self, partitions: int | None, events_config: Mapping[str, str]
+    ) -> Topic[K, Any]:
         """Returns the topic of commands."""
         app, node, model = self._app, self._node, self._node.model
         kept_ms = max(KEPT_MIN_MS, model.remember_ms)
@@ -136,7 +146,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
         }
         # A command stays until its whole segment has expired. Without its outcome, a reset would
         # decide a rejected one again.
-        configs = commands, EVENTS_CONFIG, {"retention.ms": str(kept_ms + 2 * DAY_MS)}
+        configs = commands, events_config, {"retention.ms": str(kept_ms + 2 * DAY_MS)}
         serdes = (
             model.commands.serde(),
             BYTES if model.secrets_topic else model.events.serde(),

@@ -9,6 +9,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.last_backup import last_backup_record
 from flowlog.broker.controller.snapshot import Snapshot, SnapshotId, encode_snapshot, image_records
+from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 from flowlog.wire.backup import Answer, CompletedBackup, LogState, Question
@@ -46,6 +47,7 @@ def _respond(question: Question, context: RequestContext, *, has_recorded: bool 
     response, services = messages.describe_log_dirs.DescribeLogDirsResponse, context.services
     services.backups.pause(question.backup_id, question.pause_ms)
     services.backups.hold(question.backup_id, question.hold_ms)
+    services.backups.hold_retention(question.backup_id, question.retention_hold_ms)
     answer = Answer(
         cluster_id=services.cluster_id,
         node_id=services.node_id,
@@ -72,12 +74,20 @@ def _logs(services: Services) -> list[LogState]:
             one.leader_epoch,
             one.log.log_start_offset,
             one.log.log_end_offset,
-            one.log.size_bytes,
+            _size_bytes(one.log, services),
             one.log.config.is_compacted,
             services.backups.cleanings.get(one.log, 0),
         )
         for one in services.partitions
     ]
+
+
+def _size_bytes(log: PartitionLog, services: Services) -> int:
+    """About the size of both tiers. Uploads hardly change it, so they do not delay a cut."""
+    if services.tiering is None or (status := services.tiering.status(log)) is None:
+        return log.size_bytes
+    later = (one.size_bytes for one in log.segments if one.next_offset > status.remote_end_offset)
+    return status.remote_bytes + sum(later)
 
 
 def _metadata(services: Services) -> bytes:

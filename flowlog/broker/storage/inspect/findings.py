@@ -41,6 +41,7 @@ class Tally:
 
     partition_count: int = 0
     segment_count: int = 0
+    tiered_count: int = 0
     batch_count: int = 0
     size_bytes: int = 0
     lost: list[LostOffsets] = field(default_factory=list)

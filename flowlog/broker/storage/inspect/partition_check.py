@@ -144,7 +144,9 @@ class PartitionCheck:
         yield from findings
 
     def _check_segments(self, bases: list[int]) -> Iterator[Finding]:
-        if not self._files.exists(f"{self._directory}/{REMOTE_PART}"):
+        is_tiered = self._files.exists(f"{self._directory}/{REMOTE_PART}")
+        self._known.tally.tiered_count += is_tiered
+        if not is_tiered:
             yield from self._check_start(bases)
         elif bases and self._epochs:  # Only the local part is checked.
             local = LeaderEpochCache(self._epochs)

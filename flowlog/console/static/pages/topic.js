@@ -42,6 +42,19 @@ const PARTITION_COLUMNS = [
   },
   { title: "Size", number: true, cell: (one) => format.bytes(one.size_bytes) },
 ];
+const TIER_COLUMNS = [
+  { title: "Partition", grow: true, cell: (one) => one.partition },
+  {
+    title: "Local start",
+    number: true,
+    optional: true,
+    hint: "Earlier records are read from remote storage",
+    cell: (one) => format.count(one.local_start_offset),
+  },
+  { title: "Remote end", number: true, optional: true, cell: (one) => format.count(one.remote_end_offset) },
+  { title: "Remote size", number: true, cell: (one) => format.bytes(one.remote_bytes) },
+  { title: "To upload", number: true, cell: (one) => format.bytes(one.pending_bytes) },
+];
 const GROUP_COLUMNS = [
   { title: "Group", grow: true, cell: (group) => html`<${GroupLink} group=${group} />` },
   { title: "State", optional: true, cell: (group) => html`<${State} of=${group.state} />` },
@@ -49,11 +62,27 @@ const GROUP_COLUMNS = [
   { title: "Behind", number: true, cell: (group) => html`<${Waited} of=${group} />` },
 ];
 
-function Partitions({ topic: { history, partitions } }) {
+function Partitions({ topic: { history, partitions, tiers } }) {
   return html`<${Card} title="Throughput" note=${chartNote(history)}>
       <${Chart} times=${history.times} series=${[{ label: "Written", values: history.written }]} show=${format.rate} />
     <//>
-    <${Card}><${Table} columns=${PARTITION_COLUMNS} rows=${partitions} /><//>`;
+    <${Card}><${Table} columns=${PARTITION_COLUMNS} rows=${partitions} /><//>
+    ${tiers.length > 0 && html`<${Card} title="Remote storage"><${Table} columns=${TIER_COLUMNS} rows=${tiers} /><//>`}`;
+}
+
+function sizes({ partitions, tiers }) {
+  const local = format.bytes(sum(partitions.map((one) => one.size_bytes)));
+  if (!tiers.length) return [["Size", local]];
+  const remote = tiers.length === partitions.length ? sum(tiers.map((one) => one.remote_bytes)) : null;
+  return [
+    ["Local size", local],
+    ["Remote size", format.bytes(remote)],
+  ];
+}
+
+function TierProblem({ topic }) {
+  const failing = topic.tiers.find((one) => one.problem);
+  return failing && html`<${Notice} tone="warn">Remote storage fails: ${failing.problem}<//>`;
 }
 
 function Readers({ topic: { groups, groups_problem: problem } }) {
@@ -82,11 +111,12 @@ export function TopicPage({ names: [name], query }) {
   const show = (topic) => html`<${Stats} items=${[
     ["Written", html`<${Rate} of=${topic} />`],
     ["Records, at most", format.count(sum(topic.partitions.map(recordsIn)))],
-    ["Size", format.bytes(sum(topic.partitions.map((one) => one.size_bytes)))],
+    ...sizes(topic),
     ["Partitions", format.count(topic.partition_count)],
     ["Replicas", topic.replication_factor],
     ["Groups", format.count(topic.groups?.length)],
   ]} />
+    <${TierProblem} topic=${topic} />
     <${RateNote} of=${[topic]} />`;
   const topic = loaded.data;
   const tabs = [
