@@ -71,7 +71,9 @@ class SimulatedStore:
         fault = self.fault_of(operation, path)
         if fault == "applies late":
             self.late_count += 1
-            self._world.after(self._world.random.uniform(0, LATE_MAX_S), partial(self._arrive, apply))
+            self._world.after(
+                self._world.random.uniform(0, LATE_MAX_S), partial(self._arrive, apply)
+            )
         elif fault in ("loses the reply", "repeats"):
             apply()
         if fault in (None, "repeats"):

@@ -10,6 +10,7 @@ from flowlog.broker.metrics import collector, group_lag, slices
 from flowlog.broker.metrics.catalogue import METRICS, OTHER
 from flowlog.broker.metrics.collector import Collector
 from flowlog.broker.server import BrokerServer
+from flowlog.client.configs import ResourceKind, alter_settings
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
@@ -17,6 +18,7 @@ from flowlog.security.authority import Authority
 from flowlog.security.stores import Store
 from flowlog.security.tls import Tls, TlsSettings
 from flowlog.wire import unread
+from tests.broker.tiering.operating import TIERED, wait_offloaded
 from tests.e2e.scraping import cluster_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.e2e]
@@ -40,9 +42,11 @@ def use(server):
 
 
 @pytest.fixture
-async def server(tmp_path):
+async def server(tmp_path, tmp_path_factory):
     properties = {
         "log.dirs": str(tmp_path),
+        "remote.log.storage.url": str(tmp_path_factory.mktemp("remote")),
+        "remote.log.manager.task.interval.ms": "50",
         "listeners": "PLAINTEXT://127.0.0.1:0",
         "offsets.topic.num.partitions": "1",
     }
@@ -73,6 +77,10 @@ async def test_records_that_are_set_aside_are_counted_until_their_folder_is_remo
 
 async def test_a_snapshot_has_the_whole_catalogue_and_counts_once(server):
     _in_use = Tls(TlsSettings(trust_store=Store(text=Authority.create().pem)), is_server=False)
+    await asyncio.to_thread(
+        alter_settings, server.client, ResourceKind.TOPIC, "c", to_set=TIERED, to_reset=()
+    )
+    await asyncio.to_thread(wait_offloaded, server.bootstrap, 0, "c")
     for _ in range(2):
         snapshot = await server.metrics.snapshot()
         assert snapshot.keys() == {metric.name for metric in METRICS}

@@ -81,7 +81,11 @@ def test_a_crash_in_local_deletion_keeps_start_epochs_and_producers(has_snapshot
     if not has_snapshots:
         disk.log.snapshots.remove_all()
     logs = [log for _ in "ab" for log in disk.crashes_in(disk.log.delete_uploaded_segment)]
-    assert {(log.local_start_offset, log.log_end_offset) for log in logs} == {(0, 8), (2, 8), (4, 8)}
+    assert {(log.local_start_offset, log.log_end_offset) for log in logs} == {
+        (0, 8),
+        (2, 8),
+        (4, 8),
+    }
     for log in logs:
         check_history(log)
 

@@ -48,7 +48,9 @@ def test_nothing_counts_as_copied_if_the_head_begins_after_the_log() -> None:
 @pytest.mark.parametrize(("stable", "offsets"), [(35, range(30, 35)), (34, range(0))])
 def test_an_upload_ends_at_or_below_the_last_stable_offset(stable: int, offsets: range) -> None:
     head, ends = Head(entries=ENTRIES), [25, 35, 45]
-    assert decisions.next_upload(head, ends, log_start_offset=0, last_stable_offset=stable) == offsets
+    assert (
+        decisions.next_upload(head, ends, log_start_offset=0, last_stable_offset=stable) == offsets
+    )
 
 
 def test_a_diverged_entry_still_serves_the_shared_offsets_that_are_not_local() -> None:

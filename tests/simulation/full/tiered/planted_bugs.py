@@ -33,7 +33,11 @@ def _overwrite(store: SimulatedStore, path: str, content: bytes, _: str | None) 
 def planted_bugs() -> Bugs:
     no_producers = encode_snapshot(ProducerStateTable())
     bugs: dict[str, tuple[object, str, object]] = {
-        "local retention ignores the head": (decisions, "copied_end", lambda _, log: log.end_offset),
+        "local retention ignores the head": (
+            decisions,
+            "copied_end",
+            lambda _, log: log.end_offset,
+        ),
         "open transactions are uploaded": (
             decisions,
             "next_upload",

@@ -15,7 +15,7 @@ from flowlog.broker.node import Node
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.tiering.segment_objects import DATA
 from flowlog.records.batch import RecordBatchView
-from tests.fakes.object_store import FAULTS, LATE_MAX_S, SimulatedStore
+from tests.fakes.object_store import FAULTS, SimulatedStore
 from tests.fakes.simulated_cluster import SimulatedBroker
 from tests.fakes.simulation import World
 from tests.simulation.full.backups import Site
@@ -103,7 +103,9 @@ class TieredScenario(Scenario):
         self._store, self._audit = store, Audit(store)
         self._invariants = TieredInvariants(self._audit)
         self._is_turned_on_later = self._random.random() < 0.25
-        local = self._random.choice(({}, {"local.retention.bytes": "400"}, {"local.retention.ms": "500"}))
+        local = self._random.choice(
+            ({}, {"local.retention.bytes": "400"}, {"local.retention.ms": "500"})
+        )
         settings = {**SMALL, **local, **({} if self._is_turned_on_later else ON)}
         self._workload = TieredWorkload(self._node_ids, settings)
 
@@ -215,7 +217,9 @@ class TieredScenario(Scenario):
         self._call(configure(Client(self._node_ids), {"retention.ms": "500"}))
         self._inject(1)
         self._settle()
-        self._wait(lambda: not any("." in path for path in self._store.objects), "apply retention.ms")
+        self._wait(
+            lambda: not any("." in path for path in self._store.objects), "apply retention.ms"
+        )
 
     def _turn_off(self) -> None:
         self._call(configure(Client(self._node_ids), OFF))

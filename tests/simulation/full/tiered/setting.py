@@ -45,7 +45,9 @@ def tiered_cluster(
 
 async def configure(client: Client, settings: Mapping[str, str]) -> None:
     m = messages.incremental_alter_configs.request
-    rows = tuple(m.AlterableConfig(name=k, config_operation=0, value=v) for k, v in settings.items())
+    rows = tuple(
+        m.AlterableConfig(name=k, config_operation=0, value=v) for k, v in settings.items()
+    )
     resource = m.AlterConfigsResource(resource_type=2, resource_name=TOPIC, configs=rows)
     request = m.IncrementalAlterConfigsRequest(resources=(resource,), validate_only=False)
     row = await client.call(None, ALTER_CONFIGS, request, lambda r: r.responses[0])

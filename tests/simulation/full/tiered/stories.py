@@ -91,7 +91,9 @@ class TieredSite(Site):
         rows = (m.DeleteRecordsPartition(partition_index=0, offset=offset),)
         topics = (m.DeleteRecordsTopic(name=TOPIC, partitions=rows),)
         request = m.DeleteRecordsRequest(topics=topics, timeout_ms=2_000)
-        self._call(Client([1]).call(0, DELETE_RECORDS, request, lambda r: r.topics[0].partitions[0]))
+        self._call(
+            Client([1]).call(0, DELETE_RECORDS, request, lambda r: r.topics[0].partitions[0])
+        )
 
     def restart(self, broker: SimulatedBroker) -> None:
         self.stop(broker)
@@ -109,7 +111,9 @@ class TieredSite(Site):
 
 
 @contextmanager
-def site_of(*replicas: int, settings: Mapping[str, str] = ON, count: int = 0) -> Iterator[TieredSite]:
+def site_of(
+    *replicas: int, settings: Mapping[str, str] = ON, count: int = 0
+) -> Iterator[TieredSite]:
     world = World(1)
     with tiered_cluster(world, {}, count=count or max(replicas), voter_count=1) as (brokers, store):
         site = TieredSite(world, brokers, store)
@@ -139,7 +143,9 @@ def kafka_17428_failed_uploads_are_removed_and_delete_nothing_local() -> None:
 def kafka_17062_failed_uploads_do_not_count_towards_retention() -> None:
     with site_of(1, settings={**ON, "retention.bytes": str(20 * BATCH_BYTES)}) as site:
         site.fill(10)
-        site.store.fault_of = lambda what, _: {"put": "loses the reply", "delete": "fails"}.get(what)
+        site.store.fault_of = lambda what, _: {"put": "loses the reply", "delete": "fails"}.get(
+            what
+        )
         site.fill(10)
         assert len(site.audit.strays()) > 2
         assert site.read() == list(range(20))

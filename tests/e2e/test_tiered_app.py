@@ -1,0 +1,107 @@
+"""An app whose input and events are mostly in remote storage."""
+
+import asyncio
+import json
+import runpy
+from types import SimpleNamespace
+
+import pytest
+
+import flowlog as fl
+from flowlog.cli.main import main
+from flowlog.errors import ConfigError
+from tests.broker.tiering.operating import TIERED, tiered_broker, wait_offloaded
+from tests.upgrade.releases import TREE, flowlog
+
+pytestmark = pytest.mark.e2e
+
+APP = """
+from dataclasses import dataclass
+
+import flowlog as fl
+
+
+@dataclass
+class Pay:
+    amount: int
+
+
+@dataclass
+class Paid:
+    amount: int
+
+
+app = fl.App("till", version={version}, partitions=1)
+orders = app.topic("orders", value=Pay, config={config})
+accounts = app.aggregate("accounts", state=int, erasable=True, config={config})
+
+
+@accounts.command
+def pay(balance: int, command: Pay) -> Paid:
+    return Paid(command.amount)
+
+
+@accounts.event
+def paid(balance: int, event: Paid) -> int:
+    return balance + event.amount
+
+
+@app.table(accounts.events)
+def turnover(total: int, event: Paid) -> int:
+    return total + event.amount * {version}
+
+
+@app.table(orders)
+def ordered(total: int, order: Pay) -> int:
+    return total + order.amount * {version}
+"""
+AMOUNTS = range(1, 13)
+
+
+def load(folder, version):
+    path = folder / f"till_{version}.py"
+    path.write_text(APP.format(version=version, config=TIERED))
+    return SimpleNamespace(path=str(path), **runpy.run_path(str(path)))
+
+
+@pytest.mark.thorough
+def test_history_sql_forget_and_a_rebuild_read_remote_records(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    old, new = load(tmp_path, 1), load(tmp_path, 2)
+
+    async def history(till, key):
+        return [entry.event.amount async for entry in till.accounts.history(key)]
+
+    async def use():
+        async with old.app.running(bootstrap):
+            for amount in AMOUNTS:
+                for key in "ada", "bob":
+                    await old.orders.send(old.Pay(amount), key=key)
+                    await old.accounts.execute(key, old.Pay(amount))
+            for topic in "orders", "till-accounts-events":
+                await asyncio.to_thread(wait_offloaded, bootstrap, 10, topic)
+            assert await history(old, "ada") == list(AMOUNTS)
+            assert await old.accounts.get("ada", version=3) == 6
+            await old.app.forget("bob")
+        async with old.app.connect(bootstrap):  # Without a worker's index.
+            assert await history(old, "ada") == list(AMOUNTS)
+
+    async def check_rebuilt():
+        async with new.app.running(bootstrap):
+            for table in new.turnover, new.ordered:
+                assert [await table.get(key) for key in ("ada", "bob")] == [2 * sum(AMOUNTS), None]
+            assert [await history(new, key) for key in ("ada", "bob")] == [list(AMOUNTS), []]
+
+    with tiered_broker(tmp_path / "data", tmp_path / "remote") as broker:
+        bootstrap = broker.bootstrap
+        asyncio.run(use())
+        query = "select sum(amount)::int as total from orders"
+        assert main(["sql", query, "-b", bootstrap, "-o", "jsonl"]) == 0
+        assert json.loads(capsys.readouterr().out) == {"total": 2 * sum(AMOUNTS)}
+        flowlog(TREE, "app", "rebuild", new.path, "--yes", "-b", bootstrap)
+        asyncio.run(check_rebuilt())
+
+
+def test_an_aggregate_refuses_settings_that_would_lose_its_events():
+    with pytest.raises(ConfigError, match=r"need retention\.ms=-1"):
+        fl.App("till").aggregate("accounts", state=int, config={"retention.ms": "1000"})
