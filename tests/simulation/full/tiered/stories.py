@@ -318,19 +318,33 @@ def a_lost_head_is_an_error_until_it_is_back_or_its_records_are_given_up() -> No
 
 @story
 def a_broker_needs_the_flag_until_tiering_is_turned_off_even_if_the_store_is_lost() -> None:
-    with site_of(1) as site:
+    with site_of(1, 2) as site:
         site.fill(10)
-        site.stop(broker := site.leader)
-        del broker.properties[URL]
-        assert "numbers-0, have records in remote storage" in site.refusal(broker)
-        broker.properties[URL] = "sim://empty"
-        site.start(broker)
+        site.stop(follower := site.brokers[1])
+        del follower.properties[URL]
+        assert "numbers-0, have records in remote storage" in site.refusal(follower)
+        follower.properties[URL] = site.store.name
+        site.store.objects.clear()
+        site.start(follower)
         site.fill(3)
-        assert "is empty, but this broker has records" in site.status(broker).problem
+        assert "is empty, but this broker has records" in site.status(site.leader).problem
         site.configure(OFF)
-        del broker.properties[URL]
-        site.restart(broker)
+        del follower.properties[URL]
+        site.restart(follower)
         assert site.read(9) == [9, 10, 11, 12]
+
+
+@story
+def retention_goes_on_without_a_remote_part_and_without_a_follower() -> None:
+    with site_of(1, 2, settings={**ON, "retention.bytes": "600"}) as site:
+        site.fail("fails")
+        site.fill(13)
+        assert site.log.log_start_offset == 3
+        site.store.heal()
+        site.fill(0)
+        site.brokers[1].kill()
+        site.configure({"retention.bytes": "200"})
+        site.wait(lambda: site.entries[0].start_offset == 9, "delete objects")
 
 
 @story
