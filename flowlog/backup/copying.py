@@ -197,7 +197,9 @@ class LogCopier:
                 deadline_s = time.monotonic() + STALLED_S
             if run is not None:
                 return run
-        raise DisturbedError(f"offset {offset} of {self.log.name} lacks in-sync replicas")
+        raise DisturbedError(
+            f"offset {offset} of {self.log.name} lacks in-sync replicas, or waits for remote storage"
+        )
 
     def _request(self, offset: int, max_bytes: int) -> tuple[memoryview, int]:
         m, log = messages.fetch, self.log

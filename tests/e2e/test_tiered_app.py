@@ -3,6 +3,8 @@
 import asyncio
 import json
 import runpy
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +13,8 @@ import flowlog as fl
 from flowlog.cli.main import main
 from flowlog.errors import ConfigError
 from tests.broker.tiering.operating import TIERED, tiered_broker, wait_offloaded
+from tests.e2e.waiting import wait_until
+from tests.e2e.worker_process import WorkerProcess
 from tests.upgrade.releases import TREE, flowlog
 
 pytestmark = pytest.mark.e2e
@@ -98,8 +102,20 @@ def test_history_sql_forget_and_a_rebuild_read_remote_records(tmp_path, capsys, 
         query = "select sum(amount)::int as total from orders"
         assert main(["sql", query, "-b", bootstrap, "-o", "jsonl"]) == 0
         assert json.loads(capsys.readouterr().out) == {"total": 2 * sum(AMOUNTS)}
-        flowlog(TREE, "app", "rebuild", new.path, "--yes", "-b", bootstrap)
-        asyncio.run(check_rebuilt())
+        worker = WorkerProcess(old.path, bootstrap, tmp_path, "old", {})
+        with closing(worker), ThreadPoolExecutor(1) as pool:
+            worker.start()
+            with old.app.connect(bootstrap) as client:
+                client.execute(old.accounts, "eve", old.Pay(1), timeout="2m")
+            words = "app", "rebuild", new.path, "--yes", "-b", bootstrap
+            rebuild = pool.submit(flowlog, TREE, *words)
+            wait_until(
+                lambda: rebuild.done() or "APP_REPLACED" in worker.log(),
+                what="the switch",
+                deadline_s=180,
+            )
+            asyncio.run(check_rebuilt())
+            rebuild.result()
 
 
 def test_an_aggregate_refuses_settings_that_would_lose_its_events():
