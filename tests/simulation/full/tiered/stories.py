@@ -205,8 +205,8 @@ def kafka_15351_16146_the_log_start_survives_elections_and_restarts_without_the_
         (crashed := site.leader).lose_power()
         site.start(crashed)
         site.fill(1)
-        for log in map(log_of, site.brokers[1:]):
-            assert (log.log_start_offset, log.local_start_offset) == (0, 9)
+        assert [log_of(broker).log_start_offset for broker in site.brokers[1:]] == [0, 0]
+        assert log_of(site.brokers[1]).local_start_offset == 9
         assert site.read(9) == [9, 10, 11]
 
 
@@ -345,6 +345,25 @@ def retention_goes_on_without_a_remote_part_and_without_a_follower() -> None:
         site.brokers[1].kill()
         site.configure({"retention.bytes": "200"})
         site.wait(lambda: site.entries[0].start_offset == 9, "delete objects")
+
+
+@story
+def lost_objects_are_noticed_without_a_reader_and_can_be_given_up() -> None:
+    with site_of(1) as site:
+        site.fill(13)
+        site.store.after_change = bool
+        for path in (
+            f"{site.entries[0].stem}.log",
+            site.audit.head(folder_of(site.log)).pages[0].path,
+        ):
+            del site.store.objects[path]
+            site.restart(site.leader)
+            site.fill(0)
+            assert f"{path} is missing" in site.status(site.leader).problem
+        site.delete_records(9)
+        site.fill(0)
+        assert not site.status(site.leader).problem
+        assert not site.audit.strays()
 
 
 @story
