@@ -222,6 +222,7 @@ def _read_quorum(cluster: Cluster, sample: Sample) -> None:
             for broker in sample.state.brokers:
                 if not broker.is_away and broker.node_id not in sample.unreachable:
                     sample.problems += admin.set_aside_on(broker)
+                    sample.problems += admin.tiering_problems_on(broker)
     except FlowlogError as error:
         if isinstance(error, ClientError) and is_transient(error):
             raise

@@ -56,6 +56,7 @@ def test_a_backup_needs_no_store_and_restores_as_an_ordinary_topic(site, capsys)
     assert len(rows) == 130
 
 
+@pytest.mark.thorough
 def test_a_restore_uploads_as_it_goes_and_survives_failures(site, monkeypatch):
     site.run("topics", "trim", "events", "--before", "3", "--execute")
     size_bytes, rows = site.back_up().size_bytes, read(site.bootstrap, "events")

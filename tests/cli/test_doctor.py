@@ -240,6 +240,7 @@ def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeyp
     state = ClusterState("id", QuorumState(1, 1, 5, members), brokers, tuple(partitions), ())
     monkeypatch.setattr(cluster_checks.ClusterAdmin, "describe", lambda admin: state)
     monkeypatch.setattr(cluster_checks.ClusterAdmin, "set_aside_on", lambda admin, broker: [])
+    monkeypatch.setattr(cluster_checks.ClusterAdmin, "tiering_problems_on", lambda *_: [])
     findings = cluster_checks.check_health(SimpleNamespace(settings=ClientSettings()))
     found = {one.check: one for one in findings}
     assert {check: one.status for check, one in found.items()} == {
