@@ -224,7 +224,8 @@ def test_alerts_fire_for_a_stopped_worker_and_a_dead_broker(tmp_path):
         broker = BrokerProcess(tmp_path / "data", properties, arguments=["--http", "127.0.0.1:0"])
         stack.enter_context(broker)
         create_topic(
-            cluster_of(broker), NewTopic("orders", 2, 1, {"remote.storage.enable": "true"})
+            cluster_of(broker),
+            NewTopic("orders", 2, 1, {"remote.storage.enable": "true", "retention.ms": "-1"}),
         )
         worker = WorkerProcess(str(tmp_path / "shop.py"), broker.bootstrap, tmp_path, "worker", {})
         worker.start()

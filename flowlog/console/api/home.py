@@ -110,7 +110,9 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
         elif one.problem == "unreachable":
             text = f"{one.subject.capitalize()} cannot be reached"
             yield Finding("error", text, one.detail, "brokers")
-        elif one.problem == "set-aside":
+        elif one.problem == "remote-storage":
+            yield Finding("error", f"Remote storage fails for {one.subject}", one.detail, "brokers")
+        elif one.problem in ("set-aside", "remote-set-aside"):
             text = f"Records of {one.subject} are set aside"
             yield Finding("error", text, one.detail, "brokers")
         elif one.problem == "broker-away":
