@@ -15,6 +15,7 @@ from flowlog.cli.main import main
 from tests.backup.site import Site, after_next_cut, numbered, read
 from tests.broker.tiering.operating import (
     CREATE,
+    QUICK,
     objects,
     problems,
     tiered_broker,
@@ -140,6 +141,17 @@ def test_remote_records_expire_only_after_a_running_backup(site, monkeypatch):
     [copy] = (one for one in site.back_up().partitions if one.topic == "events")
     assert (copy.start_offset, copy.end_offset, site.notices) == (0, 100, [])
     wait_until(lambda: tiers(site.bootstrap).remote_bytes < 4000, what="retention")
+
+
+def test_a_long_check_interval_leaves_time_to_raise_the_retention_of_old_records(tmp_path):
+    properties = QUICK | {"log.retention.check.interval.ms": "86400000"}
+    with tiered_broker(tmp_path / "broker", tmp_path / "remote", properties) as broker:
+        site = Site(broker.bootstrap, tmp_path)
+        site.run(*CREATE, "-cretention.ms=1")
+        for end in 30, 60:
+            site.send("events", numbered(end - 30, end))
+            wait_offloaded(site.bootstrap, end)
+        assert len(read(site.bootstrap, "events")) == 60
 
 
 def test_a_backup_names_a_missing_object(site, capsys):

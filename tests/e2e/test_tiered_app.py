@@ -68,7 +68,7 @@ def load(folder, version):
     return SimpleNamespace(path=str(path), **runpy.run_path(str(path)))
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_history_sql_forget_and_a_rebuild_read_remote_records(tmp_path, capsys, monkeypatch):
     monkeypatch.chdir(tmp_path)
     old, new = load(tmp_path, 1), load(tmp_path, 2)

@@ -46,7 +46,9 @@ class Remote:
     ) -> None:
         self.store = store
         self.directories = directories
-        self.backups = backups
+        self._backups = backups
+        first_check_s = config.integer("log.retention.check.interval.ms") / 1000
+        self._expires_from_s = anyio.current_time() + first_check_s
         self.counters = Counters()
         self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
         self.owner: Owner | None = None
@@ -63,6 +65,11 @@ class Remote:
         """Whether a log on this broker has records only there, and is to keep them."""
         logs = self.directories.all()
         return any(log.has_remote_part and not log.config.drops_remote_part for log in logs)
+
+    @property
+    def may_expire(self) -> bool:
+        """Not during a backup, nor before the first retention check: a restore may need that time."""
+        return not self._backups.retention_holds and anyio.current_time() >= self._expires_from_s
 
     async def check_owner(self) -> Owner:
         may_claim = self.owner is None and not self.is_needed

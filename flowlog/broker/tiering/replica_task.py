@@ -291,7 +291,7 @@ class LeaderTask(ReplicaTask):
                 high_watermark=self.replica.high_watermark,
                 log_start_offset=log.log_start_offset,
             )
-            if not self._remote.backups.retention_holds:
+            if self._remote.may_expire:
                 self._move_start(start_offset)
         return False
 

@@ -10,7 +10,11 @@ from flowlog.client.wire_client import WireClient
 from tests.backup.site import FEW_SHARDS
 from tests.e2e.waiting import wait_until
 
-QUICK = {**FEW_SHARDS, "remote.log.manager.task.interval.ms": "20"}
+QUICK = {
+    **FEW_SHARDS,
+    "remote.log.manager.task.interval.ms": "20",
+    "log.retention.check.interval.ms": "100",
+}
 TIERED = {
     "remote.storage.enable": "true",
     "retention.ms": "-1",
@@ -20,8 +24,8 @@ TIERED = {
 CREATE = ("topics", "create", "events", *(f"-c{name}={text}" for name, text in TIERED.items()))
 
 
-def tiered_broker(data_dir, store, **options):
-    return fl.Broker(data_dir=data_dir, remote_storage=store, properties=QUICK, **options)
+def tiered_broker(data_dir, store, properties=QUICK, **options):
+    return fl.Broker(data_dir=data_dir, remote_storage=store, properties=properties, **options)
 
 
 def objects(store):
