@@ -49,12 +49,19 @@ bool close_batch(OpenBatch *open);
 
 void free_object(PyObject *self);
 
+extern PyType_Spec dataclass_json_spec, sorted_rows_spec;
 extern PyTypeObject *message_type;
 extern PyType_Spec message_spec, batcher_spec, columns_spec;
 PyObject *read_values(PyObject *module, PyObject *args);
 PyObject *list_cells(PyObject *module, PyObject *args);
 PyObject *read_messages(PyObject *module, PyObject *args);
+PyObject *keys_and_values(PyObject *module, PyObject *messages);
+PyObject *running_max(PyObject *module, PyObject *args);
+PyObject *group_rows(PyObject *module, PyObject *args);
+PyObject *weigh_messages(PyObject *module, PyObject *messages);
 PyObject *hash_key(PyObject *module, PyObject *key);
-PyObject *take_suffixed(PyObject *module, PyObject *args);
+/* If this is a `Message` with a key and the suffix, take that off its value, and give its timestamp
+ * and offset. False may come with an error. */
+bool strip_suffix(PyObject *object, Field suffix, long long *timestamp_ms, long long *offset);
 
 #endif

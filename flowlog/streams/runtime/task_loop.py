@@ -11,6 +11,7 @@ from flowlog.streams.ports import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.topology.batch_plan import plan_batches
 
 from .backfiller import Backfiller
 from .committer import REDONE, Committer
@@ -27,11 +28,16 @@ from .timekeeper import Timekeeper
 log: Final = logging.getLogger("flowlog.streams.worker")
 
 BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits catch up sooner
+TURNOVER_COMMIT_S: Final = 3.0
+TURNOVER_ROWS: Final = 10_000
+"""A row that expires before its first commit is never written. So on a backlog the commit waits
+for `TURNOVER_COMMIT_S` once so many rows have expired, or for `DIRTY_KEYS_MAX` rows that have not."""
 DIRTY_KEYS_MAX: Final = 100_000
 ERASURE_COMMITS: Final = 3
 IDLE_POLL_S: Final = 0.1
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+COLUMN_POLL_RECORDS: Final = 16_000  # see MOST_IN_COLUMNS
 WORK_S: Final = 0.5  # processing time between polls
 TABLE_AWAY_MAX_S: Final = 120.0
 
@@ -74,6 +80,12 @@ class TaskLoop:
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         stages = (one for part in links.topics.topology.sub_topologies for one in part.stages)
         wanted = [stage.node.poll_records for stage in stages]
+        topology = links.topics.topology
+        wanted += [
+            COLUMN_POLL_RECORDS
+            for part in topology.sub_topologies
+            if (plan := plan_batches(topology, part)) and plan.folds_input
+        ]
         self._poll_records = max([JOIN_POLL_RECORDS if has_joins else POLL_RECORDS, *wanted])
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
         self._has_indexes = any(node.indexes for _, node in links.topics.topology.stores())
@@ -204,7 +216,12 @@ class TaskLoop:
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
-        interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
+        pipelines = [task.pipeline for task in tasks if not task.calls.is_waiting]
+        expired_count = sum(one.expired_count() for one in pipelines)
+        backlog_s = TURNOVER_COMMIT_S
+        if expired_count < TURNOVER_ROWS or self._links.output.is_expiring(backlog_s):
+            backlog_s = BACKLOG_COMMIT_S
+        interval_s = max(self._commit_interval_s, backlog_s if is_behind else 0.0)
         now_s = self._clock.monotonic_s()
         self._timekeeper.maybe_tick(now_s, interval_s)
         is_due = now_s >= self._committer.last_commit_s + interval_s
@@ -213,9 +230,7 @@ class TaskLoop:
         ):  # Callers wait, so nothing is gained by waiting.
             is_due |= any(task.outputs.has_rows(t) for task in tasks for t in self._answers)
         is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
-        dirty_count = sum(
-            task.pipeline.dirty_count() for task in tasks if not task.calls.is_waiting
-        )
+        dirty_count = sum(one.dirty_count() for one in pipelines) - expired_count
         if is_due or dirty_count >= DIRTY_KEYS_MAX:
             self._commit()
 

@@ -19,6 +19,7 @@ from msgspec import inspect as info
 from flowlog.records import native
 from flowlog.records.shapes import Column, Kind, Shape, read_columns
 
+from .dataclass_json import is_native
 from .serde import Serde
 from .typed_json import strict_form
 
@@ -46,7 +47,8 @@ _DEPTH_MAX: Final = 16
 
 def field_reader(serde: Serde[Any], paths: Sequence[Path]) -> FieldReader | None:
     """For paths of Python names that lead to scalars. None if only the serde can read the values."""
-    if native.codec is None or serde.format != "json" or strict_form(serde.decode) is serde.decode:
+    is_msgspec = is_native(serde.decode) or strict_form(serde.decode) is not serde.decode
+    if native.codec is None or serde.format != "json" or not is_msgspec:
         return None
     try:
         return FieldReader(serde.type, paths)
@@ -75,11 +77,12 @@ class FieldReader:
         root, converted = found
         return [converted.get(at := self._places[p]) or self._list(root, at) for p in self._paths]
 
-    def columns(self, values: list[bytes | None]) -> list[Column] | None:
-        """Like `lists`, with the fields as they are stored: a datetime is text."""
+    def columns(self, values: list[bytes | None]) -> list[Column | list[Any]] | None:
+        """Like `lists`, but a plain number, bool or text stays a `Column`."""
         if (found := self._read(values)) is None:
             return None
-        return [_column_at(found[0], self._places[path]) for path in self._paths]
+        root, converted = found
+        return [converted.get(at := self._places[p]) or _column_at(root, at) for p in self._paths]
 
     def _read(self, values: list[bytes | None]) -> tuple[Column, dict[_Place, Any]] | None:
         if (root := read_columns("json", self._shape, values)) is None:

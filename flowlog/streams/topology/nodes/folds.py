@@ -6,17 +6,21 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain, repeat
+from operator import contains, itemgetter
 from typing import Any, Final
 
 import msgspec
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.aggregates import ReadyAggregation
+from flowlog.streams.aggregates import ROUNDED_OFF, ReadyAggregation
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.expiring_table import ExpiringTable
 from flowlog.streams.operators.fold import Fold, Result, count
+from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
 from flowlog.streams.operators.operator import Operator, Results, Table
@@ -29,7 +33,14 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
-from flowlog.streams.windows.kinds import SessionWindow, SlidingWindow, WindowKind, window_text
+from flowlog.streams.windows.kinds import (
+    HoppingWindow,
+    SessionWindow,
+    SlidingWindow,
+    TumblingWindow,
+    WindowKind,
+    window_text,
+)
 
 from .base import Node, StoreNode, UserStateNode
 from .sources import key_origins
@@ -100,6 +111,12 @@ class FoldNode(UserStateNode):
         return not self.is_count
 
     @property
+    def used_fields(self) -> set[str] | None:
+        if self.aggregation is not None or self.folds_rows:
+            return None
+        return set() if self.function is None else fields_read(self.function, 1)
+
+    @property
     def changes_values(self) -> bool:
         return self.function is not None
 
@@ -119,6 +136,12 @@ class FoldNode(UserStateNode):
         return (
             self.function is not None if self.aggregation is None else self.aggregation.needs_order
         )
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        if self.function is not None or self.folds_rows or self.measures_gaps:
+            return None
+        return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
 
     @property
     def holds_results(self) -> bool:
@@ -141,7 +164,7 @@ class FoldNode(UserStateNode):
             return []
         known = msgspec.msgpack.decode(state)
         names = [field.encode_name for field in msgspec.structs.fields(self.state_serde.type)]
-        return [name for name in names if name not in known]
+        return [name for name in names if name not in known and not name.startswith(ROUNDED_OFF)]
 
     def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
         return _without_shapes(then) if self.may_have_shapes else then
@@ -266,6 +289,15 @@ class WindowedFoldNode(FoldNode):
             return self.window.size_ms + self.window.grace_ms
         return self.window.wait_ms
 
+    @property
+    def group_fold(self) -> GroupFold | None:
+        merges_exactly = self.aggregation is None or self.aggregation.merges_exactly
+        has_panes = isinstance(self.window, TumblingWindow) or (
+            isinstance(self.window, HoppingWindow) and merges_exactly
+        )
+        is_quiet = self.emit.when in (When.COMMIT, When.CLOSE)
+        return super().group_fold if has_panes and is_quiet else None
+
     def check(self) -> None:
         if (
             isinstance(self.window, SessionWindow)
@@ -347,7 +379,8 @@ def _without_shapes(then: Callable[[Results], None]) -> Callable[[Results], None
     """Updates carry the stored bytes of the new and the old state, which topics get as they are."""
 
     def emit(updates: Results) -> None:
-        if any(0 in (row[3] or b"") or 0 in (row[4] or b"") for row in updates):
+        both = chain(map(itemgetter(3), updates), map(itemgetter(4), updates))
+        if any(map(contains, filter(None, both), repeat(0))):
             updates = [
                 (*row[:3], *(one and without_shape(one) for one in row[3:])) for row in updates
             ]
