@@ -13,6 +13,7 @@ import anyio
 
 from flowlog.base.backoff import Backoff
 from flowlog.base.object_store import ObjectStore
+from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.storage.log_manager import LogManager
 
@@ -36,9 +37,18 @@ class Counters:
 class Remote:
     """Its coroutines raise ObjectStoreError."""
 
-    def __init__(self, store: ObjectStore, config: BrokerConfig, directories: LogManager) -> None:
+    def __init__(
+        self,
+        store: ObjectStore,
+        config: BrokerConfig,
+        directories: LogManager,
+        backups: BackupHolds,
+    ) -> None:
         self.store = store
         self.directories = directories
+        self._backups = backups
+        first_check_s = config.integer("log.retention.check.interval.ms") / 1000
+        self._expires_from_s = anyio.current_time() + first_check_s
         self.counters = Counters()
         self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
         self.owner: Owner | None = None
@@ -55,6 +65,11 @@ class Remote:
         """Whether a log on this broker has records only there, and is to keep them."""
         logs = self.directories.all()
         return any(log.has_remote_part and not log.config.drops_remote_part for log in logs)
+
+    @property
+    def may_expire(self) -> bool:
+        """Not during a backup, nor before the first retention check: a restore may need that time."""
+        return not self._backups.retention_holds and anyio.current_time() >= self._expires_from_s
 
     async def check_owner(self) -> Owner:
         may_claim = self.owner is None and not self.is_needed

@@ -291,7 +291,8 @@ class LeaderTask(ReplicaTask):
                 high_watermark=self.replica.high_watermark,
                 log_start_offset=log.log_start_offset,
             )
-            self._move_start(start_offset)
+            if self._remote.may_expire:
+                self._move_start(start_offset)
         return False
 
     async def _sweep(self) -> bool:
