@@ -26,12 +26,12 @@ from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.config.listeners import Endpoint
+from flowlog.broker.config.tiering_keys import STORE_URL
 from flowlog.broker.controller.brokers import RESERVED_DIRECTORIES
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.format_versions import check_metadata_formats
 from flowlog.broker.controller.image import (
-    FEATURES,
     METADATA_VERSION,
     UNFENCE,
     MetadataImage,
@@ -56,12 +56,12 @@ from flowlog.broker.controller.producer_ids import (
 from flowlog.broker.controller.records import (
     BrokerEndpoint,
     BrokerRegistrationChangeRecord,
-    FeatureRange,
     MetadataRecord,
     RegisterBrokerRecord,
     TopicRecord,
 )
 from flowlog.broker.controller.snapshot import SnapshotFolder, partition_record
+from flowlog.broker.controller.tiered_topics import check_needs_no_store, supported_features
 from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
@@ -94,6 +94,7 @@ from flowlog.errors import ConfigError, FlowlogError, StorageError
 
 if TYPE_CHECKING:
     from flowlog.broker.raft.quorum import Quorum
+    from flowlog.broker.tiering.service import Tiering
 
 SILENT_PRODUCERS: Final = 1_000_000
 """Ids to skip above those found in logs: a producer that has not written yet is in no log."""
@@ -127,6 +128,8 @@ class Node:
         self._last_log_config = LogConfig()
         self.quorum: Quorum | None = None
         """None: this broker alone keeps the metadata."""
+        self.tiering: Tiering | None = None
+        """None: this broker has no remote storage."""
         self._is_joining = bool(config.voters)
         if config.voters:
             self._join(clock)
@@ -176,6 +179,34 @@ class Node:
             min_isr=self._min_isr,
             needs_majority=self.config.string("durability") == "fsync",
         )
+
+    def open_tiering(self) -> Tiering | None:
+        """Set up remote storage without contacting it. Raises FlowlogError if it is needed and absent."""
+        if self.config.string(STORE_URL):
+            from flowlog.broker.tiering.service import Tiering
+
+            self.tiering = Tiering(
+                self.config,
+                self.controller.image,
+                self.partitions,
+                self.group_commit,
+                self.clock,
+                self.expiry,
+                self.backups,
+            )
+        elif tiered := [log.name for log in self.directory.all() if log.has_remote_part]:
+            raise ConfigError(
+                f"{len(tiered)} partition(s), such as {min(tiered)}, have records in remote storage",
+                hint="start with the same --remote-storage as before, even if it is unreachable",
+            )
+        return self.tiering
+
+    async def check_store(self) -> None:
+        """Once the metadata is loaded, raise ConfigError if the store is missing or foreign."""
+        if self.tiering is None:
+            check_needs_no_store(self.controller.image, self.node_id)
+        else:
+            await self.tiering.refuse_foreign_store()
 
     def _min_isr(self, topic: str) -> int:
         value = self.configs.topic_values(topic)["min.insync.replicas"]
@@ -624,10 +655,7 @@ class Node:
                     incarnation_id=uuid4(),
                     broker_epoch=image.offset,
                     end_points=endpoints,
-                    features=tuple(
-                        FeatureRange(feature.name, feature.min_level, feature.max_level)
-                        for feature in FEATURES.values()
-                    ),
+                    features=supported_features(has_store=self.tiering is not None),
                     rack=self.config.string("broker.rack") or None,
                     log_dirs=self.directory.directory_ids,
                 ),

@@ -1278,7 +1278,8 @@ class describe_log_dirs:
             topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None
             backup_question: Bytes
             include_stalled: bool
-            def __init__(self, *, topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None = ..., backup_question: Bytes = ..., include_stalled: bool = ...) -> None: ...
+            include_tiers: bool
+            def __init__(self, *, topics: Sequence[describe_log_dirs.request.DescribableLogDirTopic] | None = ..., backup_question: Bytes = ..., include_stalled: bool = ..., include_tiers: bool = ...) -> None: ...
     class response:
         class DescribeLogDirsPartition:
             partition_index: int
@@ -1305,7 +1306,8 @@ class describe_log_dirs:
             results: Sequence[describe_log_dirs.response.DescribeLogDirsResult]
             backup_answer: Bytes
             stalled: Bytes
-            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., results: Sequence[describe_log_dirs.response.DescribeLogDirsResult] = ..., backup_answer: Bytes = ..., stalled: Bytes = ...) -> None: ...
+            tiers: Bytes
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., results: Sequence[describe_log_dirs.response.DescribeLogDirsResult] = ..., backup_answer: Bytes = ..., stalled: Bytes = ..., tiers: Bytes = ...) -> None: ...
     DescribableLogDirTopic = describe_log_dirs.request.DescribableLogDirTopic
     DescribeLogDirsRequest = describe_log_dirs.request.DescribeLogDirsRequest
     DescribeLogDirsPartition = describe_log_dirs.response.DescribeLogDirsPartition
@@ -1771,7 +1773,8 @@ class fetch:
             aborted_transactions: Sequence[fetch.response.AbortedTransaction] | None
             preferred_read_replica: int
             records: Bytes | None
-            def __init__(self, *, partition_index: int = ..., error_code: int = ..., high_watermark: int = ..., last_stable_offset: int = ..., log_start_offset: int = ..., diverging_epoch: fetch.response.EpochEndOffset = ..., current_leader: fetch.response.LeaderIdAndEpoch = ..., snapshot_id: fetch.response.SnapshotId = ..., aborted_transactions: Sequence[fetch.response.AbortedTransaction] | None = ..., preferred_read_replica: int = ..., records: Bytes | None = ...) -> None: ...
+            error_message: str
+            def __init__(self, *, partition_index: int = ..., error_code: int = ..., high_watermark: int = ..., last_stable_offset: int = ..., log_start_offset: int = ..., diverging_epoch: fetch.response.EpochEndOffset = ..., current_leader: fetch.response.LeaderIdAndEpoch = ..., snapshot_id: fetch.response.SnapshotId = ..., aborted_transactions: Sequence[fetch.response.AbortedTransaction] | None = ..., preferred_read_replica: int = ..., records: Bytes | None = ..., error_message: str = ...) -> None: ...
         class FetchableTopicResponse:
             topic_id: UUID | None
             partitions: Sequence[fetch.response.PartitionData]
@@ -2180,7 +2183,8 @@ class list_offsets:
             waited_ms: int
             is_lower_bound: bool
             log_start_offset: int
-            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ..., log_start_offset: int = ...) -> None: ...
+            error_message: str
+            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ..., log_start_offset: int = ..., error_message: str = ...) -> None: ...
         class ListOffsetsTopicResponse:
             name: str
             partitions: Sequence[list_offsets.response.ListOffsetsPartitionResponse]
