@@ -123,9 +123,11 @@ class WireClient:
         """
         found: dict[TopicPart, Any] = {}
 
-        def note(part: TopicPart, code: ErrorCode) -> ClientError:
+        def note(part: TopicPart, code: ErrorCode, message: str | None = None) -> ClientError:
             needs = [Permission(operation, "topic", part[0])]
-            error = found[part] = refusal(code, f"{action} {part[0]}-{part[1]}", needs=needs)
+            error = found[part] = refusal(
+                code, f"{action} {part[0]}-{part[1]}", message, needs=needs
+            )
             error.try_command = for_user(error.try_command, self.settings.user)
             return error
 
@@ -134,7 +136,8 @@ class WireClient:
             for part in led:
                 row = found[part] = rows.get(part)
                 if row is None or row.error_code:
-                    error = note(part, row.error_code if row else ErrorCode.network_exception)
+                    code = row.error_code if row else ErrorCode.network_exception
+                    error = note(part, code, getattr(row, "error_message", None))
                     # A leader may not know a new topic yet. The metadata tells if it is gone.
                     error.retriable = has_remedy(error.code)
 

@@ -81,6 +81,15 @@ def test_an_absent_store_shows_in_describe_health_doctor_and_metrics(run, tmp_pa
         site.run("cluster", "health")
 
 
+def test_a_look_up_by_time_names_a_missing_object(run, tmp_path):
+    with tiered_broker(tmp_path / "data", tmp_path / "remote") as broker:
+        fill(broker.bootstrap, tmp_path)
+        (path := min(objects(tmp_path / "remote"))).unlink()
+        code, _, err = run("consume", "events", "-e", "--from", "@-1h", "-b", broker.bootstrap)
+    assert code
+    assert f"{path.name} is missing" in err
+
+
 def test_offline_tools_keep_the_remote_part_and_read_its_objects(run, tmp_path):
     data, store = tmp_path / "data", tmp_path / "remote"
     with tiered_broker(data, store) as broker:

@@ -51,6 +51,7 @@ class Catalogue:
             await remote.check_owner()
         found = await remote.call(remote.store.read_versioned, self.head_path)
         if found is None:
+            await remote.check_owner()  # A folder that is not mounted looks empty.
             return Head(), None
         return unseal(remote.store, self.head_path, found[0], Head), found[1]
 

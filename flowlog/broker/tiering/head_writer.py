@@ -60,7 +60,11 @@ class HeadWriter:
                 self._catalogue.head_path,
                 f"{problem} offsets {gap[0]} to {gap[-1]}",
             )
-            error.hint += f", or give up the records before offset {gap.stop} with DeleteRecords"
+            log = self._partition.log
+            error.hint += (
+                ", or give up the records up to there with"
+                f" `flowlog topics trim {log.topic} -p {log.partition} --before {gap.stop}`"
+            )
             self.is_claimed = False
             raise error
 
@@ -170,6 +174,8 @@ class HeadWriter:
             lost |= named - listed
         self.damage = None
         if lost:
+            await self._remote.check_owner()  # A folder that is not mounted looks empty.
+            self.sweeps.restart()  # The report must end soon after a repair.
             self.damage = DamagedObjectError(self._remote.store, min(lost), "is missing")
         aside = tuple(page for page in head.aside if page.path in listed)
         if unused or aside != head.aside:

@@ -123,10 +123,13 @@ class RemoteReader:
             del self._pending[log, offset]
 
     async def _error(self, log: PartitionLog, offset: int, error: ObjectStoreError) -> KafkaError:
+        if isinstance(error, DamagedObjectError):
+            try:  # Retention may have deleted it a moment ago, or the whole store may be away.
+                with suppress(DamagedObjectError), anyio.move_on_after(WAIT_S):
+                    await self.downloads.catalogue(log).refresh()
+            except ObjectStoreError as outage:
+                error = outage
         is_damage = isinstance(error, DamagedObjectError)
-        if is_damage:  # Retention may have deleted it a moment ago.
-            with suppress(ObjectStoreError), anyio.move_on_after(WAIT_S):
-                await self.downloads.catalogue(log).refresh()
         if log.is_closed or offset < log.log_start_offset:
             return KafkaError(ErrorCode.offset_not_available)
         self.error_count += 1

@@ -299,7 +299,9 @@ class LeaderTask(ReplicaTask):
         if self._writer.sweeps.is_due:
             await self._writer.sweep()
             if (damage := self._writer.damage) is not None:
-                logger.error("tiering.store: %s: %s", self._log.name, describe(damage))
+                logger.error(
+                    "tiering.store: %s: %s", self._log.name, describe(damage), extra=RARELY
+                )
                 self._remote.counters.error_count += 1
             self._damage = describe(damage) if damage else ""
         return False

@@ -314,6 +314,19 @@ async def test_a_damaged_object_is_named_and_can_be_put_back(site, ending, damag
     assert len(await site.consume()) == 40
 
 
+async def test_an_unmounted_folder_is_an_outage_and_not_damage(site):
+    catalogue = site.tiering.catalogue((await site.filled()).log)
+    away = site.folder.rename(site.folder.with_name("away"))
+    site.folder.mkdir()
+    for row in (await site.fetch({"t": 0}))["t"], *await site.list_offsets([("t", 0)]):
+        assert row.error_code == ErrorCode.kafka_storage_error
+        assert "mount that store" in row.error_message
+    assert catalogue.head.entries
+    away.rename(site.folder)
+    await until(lambda: not site.tiering.reader._pending)
+    assert len(await site.consume()) == 40
+
+
 async def test_librdkafka_and_our_client_stay_at_a_missing_object(site):
     entry = site.tiering.catalogue((await site.filled()).log).head.entries[1]
     content = (path := site.folder / f"{entry.stem}.log").read_bytes()

@@ -310,7 +310,7 @@ def a_lost_head_is_an_error_until_it_is_back_or_its_records_are_given_up() -> No
         assert site.read() == list(range(13))
         objects[path] = head  # An old copy.
         site.fill(3)
-        assert "before offset 12 with DeleteRecords" in site.status(site.leader).problem
+        assert "topics trim numbers -p 0 --before 12" in site.status(site.leader).problem
         site.delete_records(12)
         site.fill(0)
         assert [(one.start_offset, one.end_offset) for one in site.entries] == [(12, 15)]
@@ -364,6 +364,28 @@ def lost_objects_are_noticed_without_a_reader_and_can_be_given_up() -> None:
         site.fill(0)
         assert not site.status(site.leader).problem
         assert not site.audit.strays()
+
+
+@story
+def a_sweep_forgets_an_object_soon_after_it_is_put_back() -> None:
+    with site_of(1) as site:
+        site.fill(4)
+        site.store.after_change = bool
+        content = site.store.objects.pop(path := f"{site.entries[0].stem}.log")
+        site.world.run(30)
+        assert f"{path} is missing" in site.status(site.leader).problem
+        site.store.objects[path] = content
+        site.fill(0)
+        assert not site.status(site.leader).problem
+
+
+@story
+def a_sweep_of_an_unmounted_store_reports_no_lost_object() -> None:
+    with site_of(1) as site:
+        site.fill(4)
+        site.store.objects.clear()
+        site.world.run(10)
+        assert "is missing" not in site.status(site.leader).problem
 
 
 @story
