@@ -87,7 +87,7 @@ def test_a_look_up_by_time_names_a_missing_object(run, tmp_path):
         (path := min(objects(tmp_path / "remote"))).unlink()
         code, _, err = run("consume", "events", "-e", "--from", "@-1h", "-b", broker.bootstrap)
     assert code
-    assert f"{path.name} is missing" in err
+    assert f"cannot find offsets of events-0: {path} is missing" in err
 
 
 def test_offline_tools_keep_the_remote_part_and_read_its_objects(run, tmp_path):

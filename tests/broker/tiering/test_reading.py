@@ -316,13 +316,14 @@ async def test_a_damaged_object_is_named_and_can_be_put_back(site, ending, damag
 
 async def test_an_unmounted_folder_is_an_outage_and_not_damage(site):
     catalogue = site.tiering.catalogue((await site.filled()).log)
-    away = site.folder.rename(site.folder.with_name("away"))
-    site.folder.mkdir()
+    for name in "owner", "topics":
+        (site.folder / name).rename(site.folder / f"hidden-{name}")
     for row in (await site.fetch({"t": 0}))["t"], *await site.list_offsets([("t", 0)]):
         assert row.error_code == ErrorCode.kafka_storage_error
         assert "mount that store" in row.error_message
     assert catalogue.head.entries
-    away.rename(site.folder)
+    for name in "topics", "owner":
+        (site.folder / f"hidden-{name}").rename(site.folder / name)
     await until(lambda: not site.tiering.reader._pending)
     assert len(await site.consume()) == 40
 
