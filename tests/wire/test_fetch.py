@@ -158,6 +158,7 @@ def _row(row: Any, cut: int) -> FetchPartitionResult:
         diverging_epoch=None if diverging == (-1, -1) else diverging,
         current_leader=None if leader == (-1, -1) else leader,
         snapshot_id=None if snapshot == (-1, -1) else snapshot,
+        error_message=row.error_message,
     )
 
 
@@ -240,6 +241,7 @@ def _one_row_response(**fields: Any) -> Any:
         {"diverging_epoch": messages.fetch.response.EpochEndOffset(epoch=1, end_offset=0)},
         {"current_leader": messages.fetch.response.LeaderIdAndEpoch(leader_id=1, leader_epoch=2)},
         {"snapshot_id": messages.fetch.response.SnapshotId(end_offset=1, epoch=2)},
+        {"error_message": "an object is missing"},
     ],
 )
 def test_a_response_of_one_row_is_written_and_read_as_compiled(fields: dict[str, Any]) -> None:

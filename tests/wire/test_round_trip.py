@@ -34,7 +34,7 @@ def _check(name: str, direction: Direction, message: Any) -> None:
         kio_message = to_kio(expected, kio_class(name, version, direction))
         data = write_message(name, version, direction, message)
         assert read_message(name, version, direction, memoryview(data)) == expected, f"v{version}"
-        if name in ("describe_cluster", "describe_log_dirs", "list_offsets", "vote"):
+        if name in ("describe_cluster", "describe_log_dirs", "fetch", "list_offsets", "vote"):
             data = write_message(name, version, direction, _without_own_fields(message))
         assert data == kio_write(kio_message), f"v{version}"
         assert kio_read(name, version, direction, data) == kio_message, f"v{version}"
