@@ -13,6 +13,12 @@ from flowlog.base.object_store import ObjectStoreError
 from flowlog.base.object_store.places import open_store
 from tests.servers.s3 import BUCKET, S3Server
 
+slow_on_s3 = pytest.mark.parametrize(
+    "store",
+    ["folder", pytest.param("s3", marks=[pytest.mark.servers, pytest.mark.slow])],
+    indirect=True,
+)
+
 
 @pytest.fixture(scope="module")
 def server():
@@ -32,6 +38,7 @@ def store(request, tmp_path):
         yield opened
 
 
+@slow_on_s3
 def test_an_upload_is_verified_and_read_in_ranges(store):
     content = os.urandom(5_000_000)
 
@@ -66,6 +73,7 @@ def test_an_upload_is_not_read_back_if_the_server_confirms_its_checksum(server):
         store.read.assert_called_once_with("different")
 
 
+@slow_on_s3
 def test_only_one_of_several_writers_replaces_a_version(store):
     version = store.read_versioned("head")
     with ThreadPoolExecutor(4) as pool:

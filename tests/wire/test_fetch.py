@@ -276,6 +276,7 @@ def _check_follower_agrees(body: bytes) -> None:
     for _, row in rows:
         row.last_stable_offset = row.preferred_read_replica = -1
         row.aborted_transactions = row.current_leader = row.snapshot_id = None
+        row.error_message = ""  # Only consumers read from remote storage.
         if row.diverging_epoch is not None and row.diverging_epoch[1] < 0:
             row.diverging_epoch = None
     assert response.rows == rows
