@@ -14,6 +14,7 @@ from typing import Any
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.functions import Form, Function
 from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.timers import key_of_timer
@@ -123,6 +124,11 @@ class Node:
         return True
 
     @property
+    def used_fields(self) -> set[str] | None:
+        """The fields that it reads of its values; None if it may need the values themselves."""
+        return None
+
+    @property
     def changes_key(self) -> bool:
         """Whether records may leave it with another key than they came with."""
         return False
@@ -189,6 +195,16 @@ class Node:
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         """Run ahead: its function's result or UNSET, whether the record goes on, and its key."""
         return UNSET, True, key
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        """How it folds all records of a key and pane at once; None if it needs them one by one."""
+        return None
+
+    @property
+    def selector(self) -> Callable[[Any], Any] | None:
+        """Its function, if all that it does is to filter records, or to give them a new key."""
+        return None
 
     # Dead letters and backfills
 
