@@ -158,6 +158,7 @@ def _row(row: Any, cut: int) -> FetchPartitionResult:
         diverging_epoch=None if diverging == (-1, -1) else diverging,
         current_leader=None if leader == (-1, -1) else leader,
         snapshot_id=None if snapshot == (-1, -1) else snapshot,
+        error_message=row.error_message,
     )
 
 
@@ -240,6 +241,7 @@ def _one_row_response(**fields: Any) -> Any:
         {"diverging_epoch": messages.fetch.response.EpochEndOffset(epoch=1, end_offset=0)},
         {"current_leader": messages.fetch.response.LeaderIdAndEpoch(leader_id=1, leader_epoch=2)},
         {"snapshot_id": messages.fetch.response.SnapshotId(end_offset=1, epoch=2)},
+        {"error_message": "an object is missing"},
     ],
 )
 def test_a_response_of_one_row_is_written_and_read_as_compiled(fields: dict[str, Any]) -> None:
@@ -274,6 +276,7 @@ def _check_follower_agrees(body: bytes) -> None:
     for _, row in rows:
         row.last_stable_offset = row.preferred_read_replica = -1
         row.aborted_transactions = row.current_leader = row.snapshot_id = None
+        row.error_message = ""  # Only consumers read from remote storage.
         if row.diverging_epoch is not None and row.diverging_epoch[1] < 0:
             row.diverging_epoch = None
     assert response.rows == rows
