@@ -30,4 +30,3 @@ def test_both_tiers_and_a_failing_store_are_shown(tmp_path):
         head.write_bytes(b"damaged")
         site.send("events", [("key", "value" * 100)] * 3)
         expect(main).to_contain_text(f"Remote storage fails: {head}")
-        page.screenshot(path="/tmp/tierops.png", full_page=True)
