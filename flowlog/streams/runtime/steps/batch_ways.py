@@ -173,7 +173,7 @@ class ColumnWay(BatchWay):
         try:
             batch = self._batch_of(messages, keys, values)
             effects = list(self._effects(self._plan.steps, batch))
-        except Exception:
+        except Exception:  # The usual way finds the records that fail.
             return False
         if self._moves_time:
             self._pipeline.stream_time_ms = batch.clocks[-1]
