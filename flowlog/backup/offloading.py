@@ -36,12 +36,15 @@ class RestorePrefix(Remote):
     """The new prefix. Its methods raise ObjectStoreError."""
 
     def __init__(self, store: ObjectStore, node: Node) -> None:
-        super().__init__(store, node.config, node.directory, node.backups)
+        super().__init__(store, node.config, node.controller.image, node.directory, node.backups)
         self._name = f"(an unfinished restore into {socket.gethostname()}:{node.config.data_dir})"
 
     async def check_owner(self) -> Owner:
         self.owner = check_owner(self.store, self._name, may_claim=self.owner is None)
         return self.owner
+
+    async def check_writable(self) -> Owner:
+        return await self.check_owner()
 
     async def claim(self) -> None:
         """Begin with an empty prefix. Raises ConfigError if it is in use."""

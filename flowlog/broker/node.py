@@ -187,7 +187,7 @@ class Node:
 
             self.tiering = Tiering(
                 self.config,
-                self.controller.image,
+                self.controller,
                 self.partitions,
                 self.group_commit,
                 self.clock,

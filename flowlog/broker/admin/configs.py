@@ -16,6 +16,7 @@ from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.last_backup import LAST_BACKUP
 from flowlog.broker.controller.leadership import MIN_ISR, clear_elr
 from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
+from flowlog.broker.controller.tiered_topics import STORE_ID
 from flowlog.errors import ConfigError, KafkaError
 
 from .config_kinds import (
@@ -176,7 +177,7 @@ class ConfigAdmin:
         if resource_type not in self._kinds:
             raise invalid_request(f"resources of type {resource_type} cannot be replaced")
         present = self._controller.image.overrides(ResourceType(resource_type), name)
-        kept = {key for key, _ in configs} | {LAST_BACKUP}
+        kept = {key for key, _ in configs} | {LAST_BACKUP, STORE_ID}
         changes = [Alteration(key, Operation.DELETE, None) for key in present if key not in kept]
         changes += [Alteration(key, Operation.SET, text) for key, text in configs]
         await self.alter(resource_type, name, changes, validate_only=validate_only)

@@ -1,7 +1,8 @@
-"""Keeps tiered topics and brokers without remote storage out of one cluster. Pure.
+"""Ensures that all brokers of a cluster with tiered topics have a store, and the same store. Pure.
 
-A broker with a store registers a feature that is never finalized. Apache Kafka and earlier releases
-store such a registration without acting on it. See docs/decisions/0175-tiering-in-mixed-clusters.md.
+A broker with a store registers a feature that is never finalized, and the id of the cluster's store
+is a setting for all brokers. Apache Kafka and earlier releases keep both without acting on them.
+See docs/decisions/0175-tiering-in-mixed-clusters.md.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from flowlog.broker.config.tiering_keys import TOPIC_ENABLE
 from flowlog.errors import ConfigError
 
 from .image import FEATURES, MetadataImage, ResourceType
-from .records import FeatureRange
+from .records import ConfigRecord, FeatureRange
 
 HAS_STORE: Final = FeatureRange("flowlog.remote.storage", 0, 1)
+STORE_ID: Final = "flowlog.remote.storage.id"
 
 
 def supported_features(*, has_store: bool) -> tuple[FeatureRange, ...]:
@@ -30,6 +32,25 @@ def tiered_topics(image: MetadataImage) -> list[str]:
         for name in image.names(ResourceType.TOPIC)
         if image.overrides(ResourceType.TOPIC, name).get(TOPIC_ENABLE, "").strip().lower() == "true"
     ]
+
+
+def recorded_store_id(image: MetadataImage, cluster_id: str) -> str | None:
+    """A restored or recovered cluster has a new id, so the original's record does not bind it."""
+    recorded = image.overrides(ResourceType.BROKER, "").get(STORE_ID, "")
+    recorded_for, _, store_id = recorded.rpartition("/")
+    return store_id if recorded_for == cluster_id else None
+
+
+def required_store_id(image: MetadataImage, cluster_id: str) -> str | None:
+    """The store that every broker must use. A cluster without tiered topics may change its store."""
+    return recorded_store_id(image, cluster_id) if tiered_topics(image) else None
+
+
+def decide_store(image: MetadataImage, *, cluster_id: str, store_id: str) -> list[ConfigRecord]:
+    """The record that makes this store the cluster's, unless tiered topics use another store."""
+    if recorded_store_id(image, cluster_id) == store_id or required_store_id(image, cluster_id):
+        return []
+    return [ConfigRecord(ResourceType.BROKER, "", STORE_ID, f"{cluster_id}/{store_id}")]
 
 
 def check_all_have_stores(image: MetadataImage) -> None:

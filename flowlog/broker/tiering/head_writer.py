@@ -74,7 +74,7 @@ class HeadWriter:
 
     async def claim(self) -> None:
         """Fence earlier leaders, and fit the head to this log."""
-        writer = (await self._remote.check_owner()).generation, self._leader_epoch
+        writer = (await self._remote.check_writable()).generation, self._leader_epoch
         head, self._version = await self._catalogue.read_head()
         self.check_leading()
         if head.writer > writer:

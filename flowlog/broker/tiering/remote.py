@@ -12,9 +12,11 @@ from typing import Final
 import anyio
 
 from flowlog.base.backoff import Backoff
-from flowlog.base.object_store import ObjectStore
+from flowlog.base.object_store import ObjectStore, ObjectStoreError
 from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.controller.image import MetadataImage
+from flowlog.broker.controller.tiered_topics import recorded_store_id, required_store_id
 from flowlog.broker.storage.log_manager import LogManager
 
 from .ownership import Owner, check_owner
@@ -41,12 +43,13 @@ class Remote:
         self,
         store: ObjectStore,
         config: BrokerConfig,
+        image: MetadataImage,
         directories: LogManager,
         backups: BackupHolds,
     ) -> None:
         self.store = store
         self.directories = directories
-        self._backups = backups
+        self._image, self._backups = image, backups
         first_check_s = config.integer("log.retention.check.interval.ms") / 1000
         self._expires_from_s = anyio.current_time() + first_check_s
         self.counters = Counters()
@@ -74,8 +77,20 @@ class Remote:
     async def check_owner(self) -> Owner:
         may_claim = self.owner is None and not self.is_needed
         cluster_id = self.directories.cluster_id
-        owner = await self.call(partial(check_owner, self.store, cluster_id, may_claim=may_claim))
-        self.owner = owner
+        store_id = required_store_id(self._image, cluster_id)
+        self.owner = owner = await self.call(
+            partial(check_owner, self.store, cluster_id, may_claim=may_claim, store_id=store_id)
+        )
+        return owner
+
+    async def check_writable(self) -> Owner:
+        """As `check_owner`, but the metadata must also name this store as the cluster's."""
+        owner = await self.check_owner()
+        if recorded_store_id(self._image, owner.cluster_id) != owner.store_id:
+            raise ObjectStoreError(
+                f"the controller has not recorded {self.store.name} as the cluster's store",
+                hint="if this lasts, give the active controller the same --remote-storage",
+            )
         return owner
 
     @asynccontextmanager

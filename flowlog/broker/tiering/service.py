@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import anyio
@@ -17,13 +18,14 @@ from flowlog.base.object_store.places import open_store
 from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import STORE_URL
-from flowlog.broker.controller.image import MetadataImage
+from flowlog.broker.controller.controller import Controller
+from flowlog.broker.controller.tiered_topics import decide_store
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed, Partitions
 from flowlog.broker.storage.files.names import parse_directory_name
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog, RemotePart
-from flowlog.errors import ConfigError
+from flowlog.errors import ConfigError, KafkaError
 
 from .catalogue import Catalogue
 from .downloads import Downloads
@@ -46,7 +48,7 @@ class Tiering:
     def __init__(
         self,
         config: BrokerConfig,
-        image: MetadataImage,
+        controller: Controller,
         partitions: Partitions,
         group_commit: GroupCommit,
         clock: Clock,
@@ -54,7 +56,7 @@ class Tiering:
         backups: BackupHolds,
     ) -> None:
         self.store = open_store(config.string(STORE_URL), is_private=True, fails_fast=True)
-        self._remote = Remote(self.store, config, partitions.directories, backups)
+        self._remote = Remote(self.store, config, controller.image, partitions.directories, backups)
         self.counters = self._remote.counters
         threads = StoreThreads(config.integer("remote.log.reader.threads"))
         cache_bytes = config.integer("remote.log.reader.cache.bytes")
@@ -64,7 +66,8 @@ class Tiering:
         self.problem = ""
         """Why the store as a whole cannot be used; empty if it can."""
         self._node_id = config.integer("node.id")
-        self._image, self._partitions, self._group_commit = image, partitions, group_commit
+        self._controller = controller
+        self._partitions, self._group_commit = partitions, group_commit
         self._expiry_ms = lambda: expiry.at(
             now_ms=clock.now_ms(), monotonic_ms=clock.monotonic_ms()
         )
@@ -140,7 +143,7 @@ class Tiering:
 
     async def _watch_store(self) -> None:
         """Check the owner at each interval. The live broker with the lowest id deletes topics."""
-        remote, image = self._remote, self._image
+        remote, image = self._remote, self._controller.image
         backoff = Backoff(self._tick_s, remote.interval_s)
         seen, sweeps, next_check_s, failure_count = 0, SweepTimer(remote.interval_s), 0.0, 0
         while True:
@@ -153,6 +156,7 @@ class Tiering:
                 if must_sweep or anyio.current_time() >= next_check_s:
                     await remote.check_owner()
                     next_check_s = anyio.current_time() + remote.interval_s
+                await self._record_store()
                 if must_sweep:
                     await self._delete_removed_topics()
                     sweeps.note_sweep()
@@ -163,9 +167,18 @@ class Tiering:
                 logger.error("tiering.store: %s", self.problem, extra=RARELY)
             await anyio.sleep(backoff.pause(failure_count or 1))
 
+    async def _record_store(self) -> None:
+        """Only the active controller can write, so its store becomes the cluster's."""
+        if (owner := self._remote.owner) is None:
+            return
+        decide = partial(decide_store, cluster_id=owner.cluster_id, store_id=owner.store_id)
+        if decide(self._controller.image):
+            with suppress(KafkaError):
+                await self._controller.change_for_client(decide)
+
     async def _delete_removed_topics(self) -> None:
         """Only on a recorded deletion: metadata that does not know a topic may have gone back."""
-        remote, image = self._remote, self._image
+        remote, image = self._remote, self._controller.image
         for folder in sorted(await remote.paths_in(TOPICS)):
             key = parse_directory_name(folder.rpartition("/")[2])
             if key and key[0] in image.removed_topics and key[0] not in image.vanished_topics:

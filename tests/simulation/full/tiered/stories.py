@@ -11,8 +11,11 @@ import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, cast
+from unittest.mock import patch
 
+from flowlog.broker.controller.tiered_topics import decide_store
 from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.tiering import service
 from flowlog.broker.tiering.head import Entry
 from flowlog.broker.tiering.ownership import take_over
 from flowlog.broker.tiering.replica_task import TierStatus
@@ -397,6 +400,62 @@ def a_follower_with_another_store_says_so_and_keeps_its_segments() -> None:
         site.fill(10)
         assert "the same --remote-storage" in site.status(follower).problem
         assert log_of(follower).local_start_offset == 0
+
+
+@story
+def a_leader_with_an_unused_store_uploads_nothing_until_it_has_the_right_store() -> None:
+    with site_of(2) as site:
+        leader = site.leader
+        leader.properties[URL] = "sim://mistyped"
+        site.restart(leader)
+        site.fill(10)
+        assert "is not the store that this cluster's" in site.status(leader).problem
+        assert not cast(Any, leader.node).tiering.store.objects
+        assert site.log.local_start_offset == 0
+        leader.properties[URL] = site.store.name
+        site.restart(leader)
+        site.fill(0)
+        assert site.log.local_start_offset == 9
+        assert site.read() == list(range(10))
+
+
+@story
+def a_store_that_was_claimed_before_any_topic_was_tiered_gets_no_upload() -> None:
+    with site_of(2, settings={}) as site:
+        leader = site.leader
+        leader.properties[URL] = "sim://mistyped"
+        site.restart(leader)
+        site.fill(10)
+        site.configure(ON)
+        assert "is not the store that this cluster's" in site.status(leader).problem
+        assert cast(Any, leader.node).tiering.store.objects.keys() == {"owner"}
+        assert site.log.local_start_offset == 0
+
+
+@story
+def nothing_is_uploaded_until_the_controller_has_recorded_the_store() -> None:
+    with patch.object(service, "decide_store", return_value=[]) as decide, site_of(2) as site:
+        site.fill(10)
+        assert "the controller has not recorded" in site.status(site.leader).problem
+        assert site.store.objects.keys() == {"owner"}
+        decide.side_effect = decide_store
+        site.fill(0)
+        assert site.log.local_start_offset == 9
+
+
+@story
+def a_lost_store_is_replaced_once_tiering_is_off() -> None:
+    with site_of(1) as site:
+        site.fill(10)
+        site.store.after_change = bool
+        site.store.objects.clear()
+        site.configure(OFF)
+        site.restart(site.leader)
+        site.configure(ON)
+        site.fill(10)
+        assert not site.status(site.leader).problem
+        assert site.log.local_start_offset == 18
+        assert site.read(9) == list(range(9, 20))
 
 
 @story
