@@ -134,10 +134,13 @@ def test_memory_is_a_small_multiple_of_the_bytes(name: str, direction: Direction
         encoded_count = uvarint(count + 1) if schema.is_flexible else count.to_bytes(4, "big")
         elements = count * least_element(field, is_flexible=schema.is_flexible)
         data = site(encoded_count + elements)
-        with _peak_bytes() as peak_bytes:
-            _read_or_refuse(name, direction, schema.version, data)
-            assert peak_bytes() > 8 * count, f"the elements of {field.name} were not read"
-            assert peak_bytes() < MEMORY_MULTIPLE * len(data), field.name
+        peaks = []
+        for _ in range(3):  # tracemalloc also counts what other threads and finalizers allocate.
+            with _peak_bytes() as peak_bytes:
+                _read_or_refuse(name, direction, schema.version, data)
+                peaks.append(peak_bytes())
+        assert min(peaks) > 8 * count, f"the elements of {field.name} were not read"
+        assert min(peaks) < MEMORY_MULTIPLE * len(data), field.name
 
 
 def test_a_message_has_a_million_elements_at_most() -> None:
