@@ -13,16 +13,15 @@ A value that is None does not count, except in `fl.count()`.
 
 from __future__ import annotations
 
-import builtins
 import keyword
 import re
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import date, datetime, time, timedelta
-from decimal import Context, Decimal
+from decimal import Decimal
 from functools import partial, reduce
-from math import ceil, fsum, isfinite, log
+from math import ceil, log
 from operator import add, attrgetter, itemgetter
 from types import GenericAlias, UnionType
 from typing import Any, Final, Generic, NoReturn, TypeVar, overload
@@ -32,12 +31,31 @@ import msgspec
 from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.class_fields import is_generic
-from flowlog.schema.model import DECIMAL_PRECISION, DECIMAL_SCALE, DataType
+from flowlog.schema.model import DECIMAL_PRECISION, DataType
 from flowlog.streams.functions import annotations_of, signature_of
 from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.serde import Serde
 
 from . import sketches
+from .aggregate_parts import (
+    BINS,
+    CHECK_FINITE,
+    COUNT,
+    REGISTERS,
+    REMAINDERS,
+    Part,
+    add_exactly,
+    collect_part,
+    decimal_mean,
+    distinct_part,
+    exact_lines,
+    mean_part,
+    one_value_part,
+    quantile_functions,
+    ranking_part,
+    stored_type,
+    sum_part,
+)
 from .column_functions import column_function
 from .operators.group_fold import GroupFold, GroupInput
 from .records import UNSET
@@ -61,9 +79,6 @@ Of = str | Callable[[Any], Any]
 
 ROUNDED_OFF: Final = "rounded off "
 """Begins the names of the state fields that are no columns: a stored state is complete without them."""
-
-ACCURACY: Final = 0.01
-"""The maximum relative error of a quantile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,32 +270,6 @@ class ReadyAggregation:
         return self._subtract
 
 
-@dataclass(slots=True)
-class _Part:
-    """A field of the state, and the lines that work on it.
-
-    In the lines, `s` is the state, and `a` and `b` are states to be merged; {x} is the value of the
-    field, {p} this part's name. Compute lines may raise; store lines must not.
-
-    The group lines take {x}s, a list of values that is not empty. Without `group_store`, `store` applies.
-    `best`: for a minimum or maximum, finds the only value of such a list that matters.
-    """
-
-    type: Any
-    default: Any
-    compute: str = ""
-    store: str = ""
-    merge: str = ""
-    undo_compute: str = ""
-    undo_store: str = ""
-    group_compute: str = ""
-    group_store: str = ""
-    best: Callable[[list[Any]], Any] | None = None
-    needs_records: bool = False
-    is_exact: bool = True
-
-
-_WIDE: Final = Context(prec=100)
 _TEXT: Final = (str, bytes)
 _TIMES: Final = (date, datetime, timedelta)
 _NUMBERS: Final = ("sum", "mean", "quantile")
@@ -304,7 +293,7 @@ class _Generator:
         self._reads: dict[Of, tuple[str, Any]] = {}
         self._generic_fields: set[str] = set()
         self._read_lines: list[str] = []
-        self._parts: dict[str, tuple[str, _Part, str]] = {}
+        self._parts: dict[str, tuple[str, Part, str]] = {}
 
     def generate(self) -> ReadyAggregation:
         columns = self._aggregation.columns
@@ -409,18 +398,18 @@ class _Generator:
     def _type_of(self, column: Column) -> Any:
         """The column's result type; Any if JSON preserves the type."""
         if column.kind == "top":
-            return _collect(self._value_type).type
+            return collect_part(self._value_type).type
         kind: Any = Any if column.of is None else self._reads[column.of][1]
         if kind in (Any, bool, int, float) or column.kind in _PLAIN_RESULTS:
             return Any
         if column.kind == "collect":
-            return _collect(kind).type
-        return (_sum(kind).type if column.kind in _NUMBERS else kind) | None
+            return collect_part(kind).type
+        return (sum_part(kind).type if column.kind in _NUMBERS else kind) | None
 
     def _column(self, name: str, column: Column) -> str:
         """Add a column's fields to the state; return the expression for its result from `s`."""
         if column.of is None:
-            return "s." + self._part("records", "", _COUNT)
+            return "s." + self._part("records", "", COUNT)
         x, kind = self._read(name, column.of)
         known = column.of if isinstance(column.of, str) else f"({name})"
         if column.kind in _NUMBERS and kind in _TEXT:
@@ -437,13 +426,13 @@ class _Generator:
             )
         match column.kind:
             case "count":
-                return "s." + self._part(f"count {known}", x, _COUNT)
+                return "s." + self._part(f"count {known}", x, COUNT)
             case "sum":
                 return "s." + self._total("sum", known, x, kind)
             case "mean":
                 mean = self._total("mean", known, x, kind)
                 if describe(kind).column_kind == "decimal":
-                    self._constants["decimal_mean"] = _decimal_mean
+                    self._constants["decimal_mean"] = decimal_mean
                     return f"decimal_mean(*s.{mean}, {column.scale}) if s.{mean}[0] else None"
                 if column.scale is not None:
                     raise ConfigError(
@@ -451,19 +440,19 @@ class _Generator:
                     )
                 return f"s.{mean}[1] / s.{mean}[0] if s.{mean}[0] else None"
             case "quantile":
-                bins = self._part(f"bins {known}", x, _BINS)
-                self._constants.update(ceil=ceil, log=log, **_sketch())
+                bins = self._part(f"bins {known}", x, BINS)
+                self._constants.update(ceil=ceil, log=log, **quantile_functions())
                 self._constants.setdefault(f"refuse_{bins}", partial(_refuse_number, name, known))
                 return f"quantile_of(s.{bins}, {column.level!r})"
             case "distinct":
-                return f"len(s.{self._part(f'distinct {known}', x, _distinct(kind))})"
+                return f"len(s.{self._part(f'distinct {known}', x, distinct_part(kind))})"
             case "count_distinct":
                 return self._count_distinct(name, known, x, kind)
             case "top":
                 return self._top(name, column.size, known, x, kind)
             case "collect":
-                return f"list(s.{self._part(f'list {known}', x, _collect(kind))})"
-        return "s." + self._part(f"{column.kind} {known}", x, _one(column.kind, kind))
+                return f"list(s.{self._part(f'list {known}', x, collect_part(kind))})"
+        return "s." + self._part(f"{column.kind} {known}", x, one_value_part(column.kind, kind))
 
     def _total(self, which: str, known: str, x: str, kind: Any) -> str:
         """The state field of a sum or a mean.
@@ -471,12 +460,12 @@ class _Generator:
         Where floats are subtracted, another field keeps what was rounded off. Otherwise a large
         row would take the small ones with it when it goes.
         """
-        part = _sum(kind) if which == "sum" else _mean(kind)
+        part = sum_part(kind) if which == "sum" else mean_part(kind)
         if self._subtracts and (kind is Any or float in types_in(kind)):
-            self._constants["add_exactly"] = _add_exactly
-            rest = self._part(f"{ROUNDED_OFF}{which} {known}", x, _ROUNDED_OFF)
-            added, subtracted = (_exact_lines(which, rest, sign) for sign in "+-")
-            part = replace(part, compute=added, undo_compute=_CHECK_FINITE + subtracted)
+            self._constants["add_exactly"] = add_exactly
+            rest = self._part(f"{ROUNDED_OFF}{which} {known}", x, REMAINDERS)
+            added, subtracted = (exact_lines(which, rest, sign) for sign in "+-")
+            part = replace(part, compute=added, undo_compute=CHECK_FINITE + subtracted)
         return self._part(f"{which} {known}", x, part)
 
     def _count_distinct(self, name: str, known: str, x: str, kind: Any) -> str:
@@ -486,7 +475,7 @@ class _Generator:
                 hint=sketches.COUNTABLE_HINT,
             )
         self._constants.update(sketches=sketches, estimate=sketches.count_estimator())
-        return f"estimate(s.{self._part(f'registers {known}', x, _REGISTERS)})"
+        return f"estimate(s.{self._part(f'registers {known}', x, REGISTERS)})"
 
     def _top(self, name: str, size: int, known: str, x: str, kind: Any) -> str:
         if not _may_be(kind, _SCORES):
@@ -499,11 +488,11 @@ class _Generator:
                 f"{name}: fl.top gives pydantic models, which a dict of results cannot hold",
                 hint="name a pydantic model for the results: fl.agg(Best, top=fl.top(...))",
             )
-        part = self._part(f"top {size} {known}", x, _ranking(kind))
+        part = self._part(f"top {size} {known}", x, ranking_part(kind))
         self._constants[f"of_{part}"] = sketches.Top(size, serde_for(self._value_type))
         return f"of_{part}.result(s.{part})"
 
-    def _part(self, known: str, x: str, part: _Part) -> str:
+    def _part(self, known: str, x: str, part: Part) -> str:
         """The name of the state field for `known`, which is added if it is new."""
         name = re.sub(r"\W+", "_", known, flags=re.ASCII).strip("_")  # Errors show it.
         while any(name == other for other, _, _ in self._parts.values()):
@@ -567,7 +556,7 @@ class _Generator:
 
     def _check_line(self) -> str:
         """Tries a state of this record alone, unless the values that it keeps have their types."""
-        kept = {x for _, part, x in self._parts.values() if part not in (_COUNT, _BINS, _REGISTERS)}
+        kept = {x for _, part, x in self._parts.values() if part not in (COUNT, BINS, REGISTERS)}
         tests = ["True"]
         for x, kind in self._reads.values():
             if x in kept:
@@ -621,37 +610,6 @@ def _function(head: str, body: Iterator[str] | list[str], result: str) -> list[s
     ]
 
 
-_COUNT: Final = _Part(
-    int,
-    0,
-    store="s.{p} += 1",
-    merge="a.{p} += b.{p}",
-    undo_store="s.{p} -= 1",
-    group_store="s.{p} += {n}",
-)
-_BINS: Final = _Part(
-    dict[int, int],
-    {},
-    compute="try: {p} = ceil(log({x}) * per_log) + MIDDLE if {x} > 0 else bin_of({x})\n"
-    "except Exception: refuse_{p}({x})",
-    store="s.{p}[{p}] = s.{p}.get({p}, 0) + 1",
-    merge="for k, n in b.{p}.items(): a.{p}[k] = a.{p}.get(k, 0) + n",
-    undo_compute="try: {p} = bin_of({x})\nexcept Exception: refuse_{p}({x})",
-    undo_store="s.{p}[{p}] = s.{p}.get({p}, 0) - 1\nif s.{p}[{p}] == 0: del s.{p}[{p}]",
-    group_compute="{p} = [ceil(log(k) * per_log) + MIDDLE if k > 0 else bin_of(k) for k in {x}s]",
-    group_store="for k in {p}: s.{p}[k] = s.{p}.get(k, 0) + 1",
-)
-_REGISTERS: Final = _Part(
-    sketches.Registers,
-    {},
-    compute="{p} = sketches.register_of({x})",
-    store="s.{p} = sketches.with_rank(s.{p}, *{p})",
-    merge="a.{p} = sketches.merge_registers(a.{p}, b.{p})",
-    group_compute="{p} = list(map(sketches.register_of, {x}s))",
-    group_store="for k in {p}: s.{p} = sketches.with_rank(s.{p}, *k)",
-)
-_ROUNDED_OFF: Final = _Part(list[float], [], store="s.{p} = {p}", undo_store="s.{p} = {p}")
-_CHECK_FINITE: Final = "if {x} != {x} or {x} in INFINITIES: refuse_undo({p!r}, {x})\n"
 _SCORES: Final = (int, float, Decimal, tuple, time, *_TEXT, *_TIMES)
 
 
@@ -675,194 +633,9 @@ def _refuse_undo(part: str, value: Any) -> NoReturn:
     )
 
 
-def _stored(kind: Any) -> Any:
-    """A type that was inferred from one call may be too narrow, as for `x if x > 9 else 0`."""
-    return int | float if kind is int else kind
-
-
 def _atoms(kind: Any) -> frozenset[type] | None:
     """The classes of the values that can be stored without a check."""
-    return atoms_of(int | float | str | bool if kind is Any else _stored(kind))
-
-
-def _sum_lines(start: str, *, is_whole: bool) -> str:
-    """Sets {p} to the sum of a group."""
-    in_order = "{p} = add_in_order({x}s, " + start + ")"
-    if not is_whole:
-        return in_order
-    return "{p} = sum({x}s, " + start + ")\nif type({p}) is float: " + in_order
-
-
-def _sum(kind: Any) -> _Part:
-    is_whole = kind in (int, bool)
-    return _Part(
-        int | float if is_whole or kind in (float, Any) else int | kind,
-        0,
-        compute="{p} = s.{p} + {x}",
-        store="s.{p} = {p}",
-        merge="a.{p} += b.{p}",
-        undo_compute=_CHECK_FINITE + "{p} = s.{p} - {x}",
-        undo_store="s.{p} = {p}",
-        group_compute=_sum_lines("s.{p}", is_whole=is_whole),
-        is_exact=is_whole,  # adding fractions in another order gives another last digit
-    )
-
-
-def _mean(kind: Any) -> _Part:
-    """The state of a mean: count and sum."""
-    total = _sum(kind)
-    kind = total.type
-    return _Part(
-        tuple[int, kind],
-        (0, 0),
-        compute="{p} = s.{p}[0] + 1, s.{p}[1] + {x}",
-        store="s.{p} = {p}",
-        merge="a.{p} = a.{p}[0] + b.{p}[0], a.{p}[1] + b.{p}[1]",
-        undo_compute=_CHECK_FINITE + "{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
-        undo_store="s.{p} = {p}",
-        group_compute=_sum_lines("s.{p}[1]", is_whole=total.is_exact),
-        group_store="s.{p} = s.{p}[0] + {n}, {p}",
-        is_exact=total.is_exact,
-    )
-
-
-def _exact_lines(which: str, rest: str, sign: str) -> str:
-    total = "s.{p}" if which == "sum" else "s.{p}[1]"
-    line = f"{{p}}, {rest} = add_exactly({total}, s.{rest}, {sign}{{x}})"
-    return line if which == "sum" else line + "\n{p} = s.{p}[0] " + sign + " 1, {p}"
-
-
-def _add_exactly(total: Any, rest: list[float], value: Any) -> tuple[Any, list[float]]:
-    """The sum of all three as the nearest float, and the floats that it lacks to be exact."""
-    rounded = total + value
-    if not isinstance(rounded, float) or not isfinite(rounded):
-        return rounded, rest
-    terms, parts = [total, *rest, value], []
-    while part := fsum(terms):
-        parts.append(part)
-        terms.append(-part)
-    return parts[0] if parts else 0.0, parts[1:]
-
-
-def _decimal_mean(count: int, total: Decimal | int, scale: int | None) -> Decimal:
-    """A mean with fewer digits than its scale is not padded."""
-    total = Decimal(total)
-    if not total.is_finite():
-        return total
-    if scale is None:
-        scale = builtins.max(DECIMAL_SCALE, -int(total.normalize(_WIDE).as_tuple().exponent))
-    quotient = _WIDE.divide(total, count)
-    if int(quotient.as_tuple().exponent) >= -scale:
-        return quotient
-    return _WIDE.quantize(quotient, Decimal(1).scaleb(-scale))
-
-
-def _one(which: str, kind: Any) -> _Part:
-    """min, max, first, last."""
-    better = {"min": "{0} < {1}", "max": "{0} > {1}", "first": "False", "last": "True"}[which]
-    new = better.format("{x}", "s.{p}")
-    later = better.format("b.{p}", "a.{p}")
-    counts = "{x} == {x}" if which in ("min", "max") else "True"  # A NaN would never be replaced.
-    compute = "{p} = {x} if (" + counts + " if s.{p} is None else " + new + ") else s.{p}"
-    chosen = {"first": "{x}s[0]", "last": "{x}s[-1]"}.get(which, which + "({x}s)")
-    return _Part(
-        kind if kind is Any else _stored(kind) | None,
-        None,
-        compute=compute,
-        store="s.{p} = {p}",
-        merge="if b.{p} is not None and (a.{p} is None or " + later + "): a.{p} = b.{p}",
-        group_compute="{x} = " + chosen + "\n" + compute,
-        best=vars(builtins).get(which),
-        is_exact=which in ("min", "max"),
-    )
-
-
-def _distinct(kind: Any) -> _Part:
-    kind = _stored(kind)
-    return _Part(
-        set[kind],
-        set(),
-        compute="hash({x})",
-        store="s.{p}.add({x})",
-        merge="a.{p} |= b.{p}",
-        group_compute="hash(tuple({x}s))",
-        group_store="s.{p}.update({x}s)",
-    )
-
-
-def _collect(kind: Any) -> _Part:
-    kind = _stored(kind)
-    return _Part(
-        list[kind],
-        [],
-        store="s.{p}.append({x})",
-        merge="a.{p} += b.{p}",
-        group_store="s.{p} += {x}s",
-        is_exact=False,
-    )
-
-
-def _ranking(kind: Any) -> _Part:
-    kind = _stored(kind)
-    return _Part(
-        list[tuple[kind, bytes]],
-        [],
-        compute="{p} = of_{p}.add(s.{p}, {x}, v)",
-        store="s.{p} = {p}",
-        merge="a.{p} = of_{p}.merge(a.{p}, b.{p})",
-        group_compute="{p} = of_{p}.add_group(s.{p}, {x}s, {x}_records)",
-        needs_records=True,
-    )
-
-
-_MIDDLE: Final = 1 << 20
-
-
-def _sketch() -> dict[str, Any]:
-    """DDSketch helpers for the generated code: bins whose bounds grow by a constant factor.
-
-    A bin's number is ceil(log(value) / log(factor)), moved up so that all numbers of positive values
-    are above 0; a negative value has the negative number of its opposite. So bins sort as values do.
-    """
-    from ddsketch.mapping import LogarithmicMapping
-
-    mapping = LogarithmicMapping(ACCURACY)
-    per_log = 1 / log(mapping.gamma)
-
-    def bin_of(value: float) -> int:
-        if value == 0:
-            return 0
-        number = ceil(log(abs(value)) * per_log) + _MIDDLE
-        return number if value > 0 else -number
-
-    def value_of(number: int) -> float:
-        if number == 0:
-            return 0.0
-        value: float = mapping.value(abs(number) - _MIDDLE)
-        return value if number > 0 else -value
-
-    def quantile_of(bins: Mapping[int, int], level: float) -> float | None:
-        rank = level * (_total(bins) - 1)
-        seen = 0
-        for number in sorted(bins):
-            seen += bins[number]
-            if seen > rank:
-                return value_of(number)
-        return None
-
-    return {
-        "MIDDLE": _MIDDLE,
-        "per_log": per_log,
-        "bin_of": bin_of,
-        "quantile_of": quantile_of,
-    }
-
-
-def _total(bins: Mapping[int, int]) -> int:
-    total = 0
-    for number in bins.values():
-        total += number
-    return total
+    return atoms_of(int | float | str | bool if kind is Any else stored_type(kind))
 
 
 def _check_takes(into: Callable[..., Any], columns: Mapping[str, Column]) -> None:

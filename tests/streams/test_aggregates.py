@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.aggregates import ACCURACY, ReadyAggregation
+from flowlog.streams.aggregate_parts import ACCURACY
+from flowlog.streams.aggregates import ReadyAggregation
 from flowlog.streams.errors import StateError
 
 

@@ -1,0 +1,264 @@
+"""The fields of an aggregation's state, each with the lines of code that update and merge it.
+
+`aggregates` chooses the parts that its columns need, and joins their lines into functions.
+"""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from decimal import Context, Decimal
+from math import ceil, fsum, isfinite, log
+from typing import Any, Final
+
+from flowlog.schema.model import DECIMAL_SCALE
+
+from . import sketches
+
+ACCURACY: Final = 0.01
+"""The maximum relative error of a quantile."""
+
+
+@dataclass(slots=True)
+class Part:
+    """A field of the state, and the lines that work on it.
+
+    In the lines, `s` is the state, and `a` and `b` are states to be merged; {x} is the value of the
+    field, {p} this part's name. Compute lines may raise; store lines must not.
+
+    The group lines take {x}s, a list of values that is not empty. Without `group_store`, `store` applies.
+    `best`: for a minimum or maximum, finds the only value of such a list that matters.
+    """
+
+    type: Any
+    default: Any
+    compute: str = ""
+    store: str = ""
+    merge: str = ""
+    undo_compute: str = ""
+    undo_store: str = ""
+    group_compute: str = ""
+    group_store: str = ""
+    best: Callable[[list[Any]], Any] | None = None
+    needs_records: bool = False
+    is_exact: bool = True
+
+
+_WIDE: Final = Context(prec=100)
+COUNT: Final = Part(
+    int,
+    0,
+    store="s.{p} += 1",
+    merge="a.{p} += b.{p}",
+    undo_store="s.{p} -= 1",
+    group_store="s.{p} += {n}",
+)
+BINS: Final = Part(
+    dict[int, int],
+    {},
+    compute="try: {p} = ceil(log({x}) * per_log) + MIDDLE if {x} > 0 else bin_of({x})\n"
+    "except Exception: refuse_{p}({x})",
+    store="s.{p}[{p}] = s.{p}.get({p}, 0) + 1",
+    merge="for k, n in b.{p}.items(): a.{p}[k] = a.{p}.get(k, 0) + n",
+    undo_compute="try: {p} = bin_of({x})\nexcept Exception: refuse_{p}({x})",
+    undo_store="s.{p}[{p}] = s.{p}.get({p}, 0) - 1\nif s.{p}[{p}] == 0: del s.{p}[{p}]",
+    group_compute="{p} = [ceil(log(k) * per_log) + MIDDLE if k > 0 else bin_of(k) for k in {x}s]",
+    group_store="for k in {p}: s.{p}[k] = s.{p}.get(k, 0) + 1",
+)
+REGISTERS: Final = Part(
+    sketches.Registers,
+    {},
+    compute="{p} = sketches.register_of({x})",
+    store="s.{p} = sketches.with_rank(s.{p}, *{p})",
+    merge="a.{p} = sketches.merge_registers(a.{p}, b.{p})",
+    group_compute="{p} = list(map(sketches.register_of, {x}s))",
+    group_store="for k in {p}: s.{p} = sketches.with_rank(s.{p}, *k)",
+)
+REMAINDERS: Final = Part(list[float], [], store="s.{p} = {p}", undo_store="s.{p} = {p}")
+CHECK_FINITE: Final = "if {x} != {x} or {x} in INFINITIES: refuse_undo({p!r}, {x})\n"
+
+
+def stored_type(kind: Any) -> Any:
+    """A type that was inferred from one call may be too narrow, as for `x if x > 9 else 0`."""
+    return int | float if kind is int else kind
+
+
+def _sum_lines(start: str, *, is_whole: bool) -> str:
+    """Sets {p} to the sum of a group."""
+    in_order = "{p} = add_in_order({x}s, " + start + ")"
+    if not is_whole:
+        return in_order
+    return "{p} = sum({x}s, " + start + ")\nif type({p}) is float: " + in_order
+
+
+def sum_part(kind: Any) -> Part:
+    is_whole = kind in (int, bool)
+    return Part(
+        int | float if is_whole or kind in (float, Any) else int | kind,
+        0,
+        compute="{p} = s.{p} + {x}",
+        store="s.{p} = {p}",
+        merge="a.{p} += b.{p}",
+        undo_compute=CHECK_FINITE + "{p} = s.{p} - {x}",
+        undo_store="s.{p} = {p}",
+        group_compute=_sum_lines("s.{p}", is_whole=is_whole),
+        is_exact=is_whole,  # adding fractions in another order gives another last digit
+    )
+
+
+def mean_part(kind: Any) -> Part:
+    """The state of a mean: count and sum."""
+    total = sum_part(kind)
+    kind = total.type
+    return Part(
+        tuple[int, kind],
+        (0, 0),
+        compute="{p} = s.{p}[0] + 1, s.{p}[1] + {x}",
+        store="s.{p} = {p}",
+        merge="a.{p} = a.{p}[0] + b.{p}[0], a.{p}[1] + b.{p}[1]",
+        undo_compute=CHECK_FINITE + "{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
+        undo_store="s.{p} = {p}",
+        group_compute=_sum_lines("s.{p}[1]", is_whole=total.is_exact),
+        group_store="s.{p} = s.{p}[0] + {n}, {p}",
+        is_exact=total.is_exact,
+    )
+
+
+def exact_lines(which: str, rest: str, sign: str) -> str:
+    total = "s.{p}" if which == "sum" else "s.{p}[1]"
+    line = f"{{p}}, {rest} = add_exactly({total}, s.{rest}, {sign}{{x}})"
+    return line if which == "sum" else line + "\n{p} = s.{p}[0] " + sign + " 1, {p}"
+
+
+def add_exactly(total: Any, rest: list[float], value: Any) -> tuple[Any, list[float]]:
+    """The sum of all three as the nearest float, and the floats that it lacks to be exact."""
+    rounded = total + value
+    if not isinstance(rounded, float) or not isfinite(rounded):
+        return rounded, rest
+    terms, parts = [total, *rest, value], []
+    while part := fsum(terms):
+        parts.append(part)
+        terms.append(-part)
+    return parts[0] if parts else 0.0, parts[1:]
+
+
+def decimal_mean(count: int, total: Decimal | int, scale: int | None) -> Decimal:
+    """A mean with fewer digits than its scale is not padded."""
+    total = Decimal(total)
+    if not total.is_finite():
+        return total
+    if scale is None:
+        scale = max(DECIMAL_SCALE, -int(total.normalize(_WIDE).as_tuple().exponent))
+    quotient = _WIDE.divide(total, count)
+    if int(quotient.as_tuple().exponent) >= -scale:
+        return quotient
+    return _WIDE.quantize(quotient, Decimal(1).scaleb(-scale))
+
+
+def one_value_part(which: str, kind: Any) -> Part:
+    """min, max, first, last."""
+    better = {"min": "{0} < {1}", "max": "{0} > {1}", "first": "False", "last": "True"}[which]
+    new = better.format("{x}", "s.{p}")
+    later = better.format("b.{p}", "a.{p}")
+    counts = "{x} == {x}" if which in ("min", "max") else "True"  # A NaN would never be replaced.
+    compute = "{p} = {x} if (" + counts + " if s.{p} is None else " + new + ") else s.{p}"
+    chosen = {"first": "{x}s[0]", "last": "{x}s[-1]"}.get(which, which + "({x}s)")
+    return Part(
+        kind if kind is Any else stored_type(kind) | None,
+        None,
+        compute=compute,
+        store="s.{p} = {p}",
+        merge="if b.{p} is not None and (a.{p} is None or " + later + "): a.{p} = b.{p}",
+        group_compute="{x} = " + chosen + "\n" + compute,
+        best=vars(builtins).get(which),
+        is_exact=which in ("min", "max"),
+    )
+
+
+def distinct_part(kind: Any) -> Part:
+    kind = stored_type(kind)
+    return Part(
+        set[kind],
+        set(),
+        compute="hash({x})",
+        store="s.{p}.add({x})",
+        merge="a.{p} |= b.{p}",
+        group_compute="hash(tuple({x}s))",
+        group_store="s.{p}.update({x}s)",
+    )
+
+
+def collect_part(kind: Any) -> Part:
+    kind = stored_type(kind)
+    return Part(
+        list[kind],
+        [],
+        store="s.{p}.append({x})",
+        merge="a.{p} += b.{p}",
+        group_store="s.{p} += {x}s",
+        is_exact=False,
+    )
+
+
+def ranking_part(kind: Any) -> Part:
+    kind = stored_type(kind)
+    return Part(
+        list[tuple[kind, bytes]],
+        [],
+        compute="{p} = of_{p}.add(s.{p}, {x}, v)",
+        store="s.{p} = {p}",
+        merge="a.{p} = of_{p}.merge(a.{p}, b.{p})",
+        group_compute="{p} = of_{p}.add_group(s.{p}, {x}s, {x}_records)",
+        needs_records=True,
+    )
+
+
+_MIDDLE: Final = 1 << 20
+
+
+def quantile_functions() -> dict[str, Any]:
+    """DDSketch helpers for the generated code: bins whose bounds grow by a constant factor.
+
+    A bin's number is ceil(log(value) / log(factor)), moved up so that all numbers of positive values
+    are above 0; a negative value has the negative number of its opposite. So bins sort as values do.
+    """
+    from ddsketch.mapping import LogarithmicMapping
+
+    mapping = LogarithmicMapping(ACCURACY)
+    per_log = 1 / log(mapping.gamma)
+
+    def bin_of(value: float) -> int:
+        if value == 0:
+            return 0
+        number = ceil(log(abs(value)) * per_log) + _MIDDLE
+        return number if value > 0 else -number
+
+    def value_of(number: int) -> float:
+        if number == 0:
+            return 0.0
+        value: float = mapping.value(abs(number) - _MIDDLE)
+        return value if number > 0 else -value
+
+    def quantile_of(bins: Mapping[int, int], level: float) -> float | None:
+        rank = level * (_total(bins) - 1)
+        seen = 0
+        for number in sorted(bins):
+            seen += bins[number]
+            if seen > rank:
+                return value_of(number)
+        return None
+
+    return {
+        "MIDDLE": _MIDDLE,
+        "per_log": per_log,
+        "bin_of": bin_of,
+        "quantile_of": quantile_of,
+    }
+
+
+def _total(bins: Mapping[int, int]) -> int:
+    total = 0
+    for number in bins.values():
+        total += number
+    return total
