@@ -13,6 +13,7 @@ from flowlog.schema.annotations import is_message
 from flowlog.streams.records import Windowed
 
 from .first_keys import with_first_spelling
+from .key_fields import with_field_check
 from .messages import message_serde
 from .round_trip import checked_keys
 from .serde import BYTES, FLOAT, INT, STR, Serde
@@ -57,7 +58,10 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
 
 
 def _key_serde(key_type: Any) -> Serde[Any]:
-    serde = checked_keys(serde_for(key_type))
+    serde = serde_for(key_type)
+    if serde.format == "json":
+        serde = replace(serde, encode=with_field_check(key_type, serde.encode))
+    serde = checked_keys(serde)
     if float in types_in(key_type):  # 5 is read back as 5.0.
         encode, decode = serde.encode, serde.decode
         return replace(serde, encode=lambda key: encode(_with_one_zero(decode(encode(key)))))

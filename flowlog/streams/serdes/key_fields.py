@@ -1,0 +1,161 @@
+"""Reports equal keys that get different bytes because one of them was read from JSON.
+
+If the JSON lacks a field with a default, msgspec omits that field when it writes the dataclass. It
+writes an attrs object in the order in which its fields were read. Classes with slots do neither.
+The bytes stay as they are; see docs/decisions/0181-keys-without-their-defaults.md.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import logging
+from collections.abc import Callable, Iterator
+from functools import cache
+from types import NoneType
+from typing import Any, Final
+
+from flowlog.schema.annotations import describe
+from flowlog.streams.losses import note_loss
+
+from .copying import copy_value
+from .dataclass_json import is_in_class
+from .losses import parts_of
+from .typed_json import models_in, type_name
+
+KEYS_MAX: Final = 10_000
+_SCALARS: Final = frozenset((bytes, str, int, float, bool, NoneType))
+_REMEDY: Final = (
+    "declare each class in the key with slots=True, and rebuild the tables that have such keys"
+)
+
+log: Final = logging.getLogger("flowlog.streams.keys")
+
+Encode = Callable[[Any], bytes]
+
+
+def with_field_check(key_type: Any, encode: Encode) -> Encode:
+    """`encode` itself, unless equal keys of this type can have different fields."""
+    return _FieldCheck(key_type, encode).encode if _may_vary(key_type) else encode
+
+
+class _FieldCheck:
+    """Warns at the first key that a constructor would spell differently, and then watches for both."""
+
+    def __init__(self, key_type: Any, encode: Encode) -> None:
+        self._name, self._encode = type_name(key_type), encode
+        self._spellings: dict[bytes, bytes] | None = None
+        """From the usual bytes of a recent key to those that it had first. None before the warning."""
+        self._has_reported = False
+
+    def encode(self, key: Any) -> bytes:
+        data = self._encode(key)
+        if self._has_reported:
+            return data
+        constructed = _as_constructed(key)
+        usual = data if constructed is key else self._encode(constructed)
+        if usual != data or self._spellings is not None:
+            self._compare(usual, data)
+        return data
+
+    def _compare(self, usual: bytes, data: bytes) -> None:
+        if self._spellings is None:
+            self._spellings = {}
+            log.warning(
+                "a key of type %s is written as it was read, not with all its fields in their order."
+                " A query or a join with an equal key that your code creates will not find it; %s",
+                self._name,
+                _REMEDY,
+            )
+        if len(self._spellings) >= KEYS_MAX:
+            self._spellings.clear()
+        if self._spellings.setdefault(usual, data) != data:
+            self._has_reported = True
+            note_loss("keys")
+            log.error(
+                "two equal keys of type %s have different bytes, so tables and joins treat them as"
+                " different keys; %s",
+                self._name,
+                _REMEDY,
+            )
+
+
+def _may_vary(key_type: Any) -> bool:
+    """pydantic writes all fields, in their order."""
+    classes = [one.cls for one in describe(key_type).walk() if one.kind == "record"]
+    return any(_fields_of(one) for one in classes) and not models_in(key_type)
+
+
+@cache
+def _fields_of(kind: Any) -> dict[str, bool]:
+    """For each field, whether the constructor sets it. Empty if all objects have the same fields."""
+    if not getattr(kind, "__dictoffset__", 0):
+        return {}
+    if hasattr(kind, "__attrs_attrs__"):
+        return {one.name: True for one in kind.__attrs_attrs__ if not _is_slot(kind, one.name)}
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    in_class = {one.name for one in fields if is_in_class(kind, one.name)}
+    may_set_all = hasattr(kind, "__post_init__")
+    return {
+        one.name: one.init or may_set_all or one.name not in in_class
+        for one in fields
+        if in_class and not _is_slot(kind, one.name)
+    }
+
+
+def _is_slot(kind: type, name: str) -> bool:
+    return inspect.ismemberdescriptor(getattr(kind, name, None))
+
+
+@cache
+def _names_of(kind: Any) -> tuple[str, ...]:
+    declared = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else kind.__attrs_attrs__
+    return tuple(one.name for one in declared)
+
+
+@cache
+def _usual_names(kind: Any) -> tuple[str, ...]:
+    """The attributes of every constructed object; empty unless they are all its fields."""
+    names = tuple(name for name, is_set in _fields_of(kind).items() if is_set)
+    return names if names and names == _names_of(kind) else ()
+
+
+def _as_constructed(key: Any) -> Any:
+    """The key itself, or an equal copy whose objects have the attributes that a constructor sets."""
+    kind: type = type(key)
+    names = _usual_names(kind)
+    if names and tuple(vars(key)) == names and _SCALARS.issuperset(map(type, vars(key).values())):
+        return key
+    if all(list(vars(one)) == _attribute_names(one) for one in _objects_in(key)):
+        return key
+    key = copy_value(key)
+    for one in _objects_in(key):
+        attributes = {name: getattr(one, name) for name in _attribute_names(one)}
+        object.__setattr__(one, "__dict__", attributes)
+    return key
+
+
+def _attribute_names(value: Any) -> list[str]:
+    kind: type = type(value)
+    if not (fields := _fields_of(kind)):
+        return list(vars(value))
+    names = [
+        name
+        for name, is_set in fields.items()
+        if is_set or getattr(value, name) != getattr(kind, name)
+    ]
+    return names + [name for name in vars(value) if name not in fields]
+
+
+def _objects_in(value: Any) -> Iterator[Any]:
+    """The dataclasses and attrs objects with a `__dict__`. The caller may change each one."""
+    has_fields = hasattr(value, "__dataclass_fields__") or hasattr(value, "__attrs_attrs__")
+    if has_fields and hasattr(value, "__dict__"):
+        yield value
+        kind: type = type(value)
+        parts = [getattr(value, name, None) for name in _names_of(kind)]
+    else:
+        parts = list((parts_of(value) or {}).values())
+    for part in parts:
+        if type(part) not in _SCALARS:
+            yield from _objects_in(part)
