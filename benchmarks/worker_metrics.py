@@ -52,7 +52,8 @@ def measure(bootstrap: str, folder: Path, record_count: int, *, has_metrics: boo
     """CPU seconds for one record, from the first commit of records to the last."""
     http, stop = "127.0.0.1:0" if has_metrics else None, threading.Event()
     points: dict[int, float] = {}
-    with nullcontext() if has_metrics else patch.object(CodeWriter, "_count", lambda *_: None):
+    no_counts = patch.object(CodeWriter, "_count", lambda writer, *_: writer._line("pass"))
+    with nullcontext() if has_metrics else no_counts:
         worker = Worker(five_steps(), bootstrap=bootstrap, state_dir=folder, http=http)
         thread = threading.Thread(target=worker.run, args=(stop,))
         thread.start()

@@ -80,8 +80,8 @@ def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.thorough
-def test_a_changelog_that_is_not_compacted_is_refused_and_its_loss_is_logged(
-    bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+def test_a_changelog_that_is_not_compacted_is_refused_and_so_is_its_loss(
+    bootstrap: str, tmp_path: Path
 ) -> None:
     app = Counter(bootstrap, tmp_path).run_once()
     topic = app.cluster, ResourceKind.TOPIC, app.changelog
@@ -94,9 +94,7 @@ def test_a_changelog_that_is_not_compacted_is_refused_and_its_loss_is_logged(
         reader.topic(topic, value=bytes).to("out")
     notes = missing_input(admin_of(app.cluster), topics, reader.topology())
     assert [note.split()[0] for note in notes if "is compacted" in note] == [app.changelog]
-    assert "lacks the rows" not in caplog.text
-    with app.worker("second"):
-        assert "table seen lacks the rows" in caplog.text
+    assert app.refusal() == "INPUT_MISSING"
 
 
 def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: Path) -> None:

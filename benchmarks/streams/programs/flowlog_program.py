@@ -47,7 +47,7 @@ def main() -> None:
     if options.librdkafka:
         os.environ["FLOWLOG_TRANSPORT"] = "librdkafka"
     if options.no_counts:
-        CodeWriter._count = lambda *_: None  # type: ignore[method-assign]
+        CodeWriter._count = lambda writer, *_: writer._line("pass")  # type: ignore[method-assign]
     logging.basicConfig(level=logging.WARNING)
     restore_log = logging.getLogger("flowlog.streams.restore")
     restore_log.setLevel(logging.INFO)
