@@ -8,6 +8,7 @@ produce: librdkafka writes as fast as it can to a plain topic, and to one whose 
 The S3 server shares the cores, so two estimates leave it out. "By the clock" takes its CPU time,
 divided by the cores, off the elapsed time; that is too kind if cores were idle or uploads fell behind.
 "By CPU time" counts the upload of every byte; that is too harsh if a core is free for it.
+Each segment costs six requests, so these small ones cost more per GB than the default.
 Target: 0.85 of the plain rate.
 
 replace: one of three brokers starts on an empty disk, and again with ten times the remote history.
@@ -228,7 +229,7 @@ def _load(
     total, first = size_bytes // value_bytes, max(size_bytes // 2, 5 * MB) // value_bytes
     config = {
         "remote.storage.enable": str(is_tiered).lower(),
-        "segment.bytes": str(max(size_bytes // 10, 2**20)),
+        "segment.bytes": str(max(size_bytes // 8, 2**20)),
     }
     with fresh_topic(server, 2, config) as topic:
         produce = partial(
@@ -238,7 +239,7 @@ def _load(
         broker_s = cpu_seconds(server.pid)
         produce(total=first)
         if is_tiered:
-            wait_until(lambda: _uploaded_sizes(s3), what="the first upload", deadline_s=WAIT_S)
+            wait_until(lambda: any(_uploaded_sizes(s3)), what="uploading", deadline_s=WAIT_S)
         early_bytes = sum(_uploaded_sizes(s3))
         s3_s, producer_s = cpu_seconds(s3.pid), time.process_time()
         seconds = produce(total=total).seconds
