@@ -26,6 +26,7 @@ STALE_S: Final = 120.0
 READ_ATTEMPTS: Final = 3
 CONNECTIONS_MAX: Final = 64
 """How many are kept open; each thread needs one."""
+SEND_BYTES: Final = 2**20
 
 _LOST_RACE: Final = ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey")
 _WRONG_SETTINGS: Final = (
@@ -277,8 +278,9 @@ class _StreamedBody(io.RawIOBase):
         return self._position
 
     def read(self, size: int = -1, /) -> bytes:
+        """May return more than `size`: urllib3 sends what it gets, and each piece takes the GIL."""
         left = self._size_bytes - self._position
-        size = left if size < 0 else min(size, left)
+        size = left if size < 0 else min(size and max(size, SEND_BYTES), left)
         try:
             chunk = self._pread(size, self._position) if size else b""
             if size and not chunk:
