@@ -75,6 +75,7 @@ def test_an_upload_is_not_read_back_if_the_server_confirms_its_checksum(server):
 
 @slow_on_s3
 def test_only_one_of_several_writers_replaces_a_version(store):
+    """SeaweedFS answers a write that meets another one on its key after 2 s or more."""
     version = store.read_versioned("head")
     with ThreadPoolExecutor(4) as pool:
         for turn in range(10):
