@@ -10,6 +10,7 @@ The index and the other small objects are sealed:
 
 from __future__ import annotations
 
+import time
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
@@ -28,6 +29,8 @@ DATA: Final = ".log"
 INDEX: Final = ".index"
 BLOCK_BYTES: Final = 256 * 1024
 """A block is larger only if it is a single batch."""
+TURN_BATCHES: Final = 64
+"""How many batches are checked without a pause. A block of small ones takes milliseconds."""
 MAGIC: Final = b"FLTS"
 VERSION: Final = 1
 _BLOCK: Final = Struct(">qqqI")
@@ -183,7 +186,9 @@ def _checked_blocks(
         if len(data) < (first_bytes := RecordBatchView(data).size_bytes) <= size_bytes - start:
             data = file.pread(first_bytes, start)
         size, max_timestamp_ms = 0, NO_TIMESTAMP
-        for batch in iter_batches(data):
+        for count, batch in enumerate(iter_batches(data), 1):
+            if count % TURN_BATCHES == 0:
+                time.sleep(0)  # Gives up the GIL for long enough that the event loop gets it.
             batch.check_crc()
             if not offset <= batch.base_offset < batch.next_offset <= end_offset:
                 raise CorruptBatchError(
@@ -213,17 +218,21 @@ def read_blocks(
     store: ObjectStore, index: SegmentIndex, numbers: range
 ) -> list[tuple[int, memoryview]]:
     """Each block's next offset and checked bytes, with one request. Raises ObjectStoreError."""
-    path, before = index.stem + DATA, index.block(numbers.start - 1)
-    start, end = before.end, index.block(numbers.stop - 1).end
+    before, last = index.block(numbers.start - 1), index.block(numbers.stop - 1)
+    path, start, end = index.stem + DATA, before.end, last.end
     try:
         data = memoryview(store.read_range(path, start, end - start) if numbers else b"")
     except FileNotFoundError:
         offsets = f"offsets {index.base_offset} to {index.next_offset - 1}"
         raise DamagedObjectError(store, path, f"is missing, with {offsets}") from None
+    # Checksums run on from block to block, so one call checks all, with one wait for the GIL.
+    is_whole = len(data) == end - start and crc32c(data, before.crc) == last.crc
     found = []
     for block in map(index.block, numbers):
         part = data[before.end - start : block.end - start]
-        if len(part) < block.end - before.end or crc32c(part, before.crc) != block.crc:
+        if not is_whole and (
+            len(part) < block.end - before.end or crc32c(part, before.crc) != block.crc
+        ):
             offsets = f"offsets {before.next_offset} to {block.next_offset - 1}"
             raise DamagedObjectError(store, path, f"is damaged at {offsets}")
         found.append((block.next_offset, part))

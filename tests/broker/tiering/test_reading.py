@@ -445,3 +445,22 @@ async def test_a_damaged_segment_is_not_uploaded(site, position):
     with pytest.raises(CorruptBatchError):
         segment_objects.write_segment(site.tiering.store, "new", file, len(data), **facts)
     assert not list(site.folder.glob("new*"))
+
+
+@pytest.mark.parametrize("number", [0, 3, -1])
+async def test_damage_within_a_request_for_many_blocks_is_named_by_its_offsets(site, number):
+    batch = bytes(build_batch([Record(None, b"value", (), 0)]))
+    data = b"".join(offset.to_bytes(8) + batch[8:] for offset in range(100))
+    file, store = SimpleNamespace(pread=lambda size, at: data[at : at + size]), site.tiering.store
+    facts = {"base_offset": 0, "next_offset": 100, "aborted": [], "epochs": [], "producers": b""}
+    index = segment_objects.write_segment(store, "new", file, len(data), **facts)
+    numbers = range(1, index.block_count)
+    blocks = segment_objects.read_blocks(store, index, numbers)
+    assert b"".join(part for _, part in blocks) == data[index.block(0).end :]
+    before, block = index.block(numbers[number] - 1), index.block(numbers[number])
+    damaged = bytearray(data)
+    damaged[block.end - 1] ^= 1
+    (site.folder / "new.log").write_bytes(damaged)
+    offsets = f"offsets {before.next_offset} to {block.next_offset - 1}"
+    with pytest.raises(segment_objects.DamagedObjectError, match=offsets):
+        segment_objects.read_blocks(store, index, numbers)
