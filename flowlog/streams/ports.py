@@ -328,6 +328,9 @@ class Admin(LogAccess, Protocol):
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
         """Whether compaction has removed records between these offsets."""
 
+    def waited_s(self, part: Partition, offset: int) -> float | None:
+        """How long ago the first record from this offset on was appended; None if it is unknown."""
+
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         """Write to partition 0, and wait for the acknowledgement."""
 

@@ -18,6 +18,8 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.streams.control import compaction
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.transports.kafka import abandoned_commits, group_input
 from flowlog.streams.transports.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
@@ -226,6 +228,7 @@ def test_rows_of_a_joined_table_outlast_a_short_stop_or_their_loss_is_logged(
     with RunningWorker(app, bootstrap, tmp_path) as running:
         running.wait_until(lambda: running.table(topic).get("k") == 3, "read")
     assert ("compaction removed rows" in caplog.text) == bool(age_days)
+    assert "keeps deletes" not in caplog.text, "old timestamps are no lag"
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     found = {one.name: one.value for one in describe_settings(cluster, ResourceKind.TOPIC, topic)}
     assert found["min.compaction.lag.ms"] == str(7 * 86_400_000)
@@ -262,3 +265,47 @@ def test_a_table_whose_topic_is_compacted_while_the_app_is_down(
         running.wait_until(lambda: "bob" in running.table("counts"), "counted again")
         assert running.table("counts") == {"ada": 0, "bob": 2}
     assert ("may keep rows that were deleted" in caplog.text) != keeps_deletes
+
+
+@on_both_transports()
+@pytest.mark.thorough
+def test_deletes_that_expire_while_a_running_app_lags_are_reported_but_not_in_a_first_load(
+    bootstrap: str,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(compaction, "FRESH_MS", 0)
+    name = f"app-{uuid4().hex[:8]}"
+    topic, before = f"{name}-users", noted_losses()
+    config = {"segment.ms": "1", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "500"}
+
+    def users(app_name: str) -> fl.App:
+        app = fl.App(app_name)
+        app.table(app.topic(topic, value=str, partitions=1, config=config))
+        return app
+
+    def send(key: str, value: str | None) -> None:
+        with producing(bootstrap) as producer:
+            producer.produce(topic, value, key)
+
+    def is_delete_gone() -> bool:
+        send("other", "0")  # The newest segment is never compacted.
+        return b"ada" not in [message.key() for message in read_committed(bootstrap, topic)]
+
+    with RunningWorker(users(name), bootstrap, tmp_path / "lagging") as running:
+        send("ada", "1")
+        running.wait_until(lambda: running.table(topic) == {"ada": "1"}, "read")
+        running.before_poll(lambda reader: reader.pause([(topic, 0)]))
+        send("other", "1")  # For a fetch that was sent before the pause.
+        send("ada", None)
+        wait_until(is_delete_gone, what="compacted")
+        running.before_poll(lambda reader: reader.resume([(topic, 0)]))
+        running.wait_until(lambda: running.table(topic).get("other") == "0", "caught up")
+        assert "ada" in running.table(topic)
+    assert f"flowlog app rebuild APP --table {topic}" in caplog.text
+    assert noted_losses() - before == {"deletes": 1}
+
+    with RunningWorker(users(f"{name}-new"), bootstrap, tmp_path / "new") as running:
+        running.wait_until(lambda: running.table(topic) == {"other": "0"}, "loaded")
+    assert noted_losses() - before == {"deletes": 1}

@@ -126,6 +126,10 @@ class InputProgress:
         """The offset below which all was received, the markers of transactions included."""
         return max(self.received_offset, self.end_offset)
 
+    def behind_s(self, now_s: float) -> float:
+        """For how long a record may have been missing. Unlike `lag_s`, it grows during a pause."""
+        return self.lag_s if self.complete_s == -inf else now_s - self.complete_s
+
     def count_written_by(self, time_s: float) -> int:
         """How many of the buffered messages had been written at this time."""
         at = bisect_right(self._arrivals, (time_s, inf))

@@ -67,7 +67,8 @@ class Intake:
                 self._topics.check()  # Offsets go back around a rebalance, or in a new topic.
                 self._matches.refresh()
             if not progress.is_loading:
-                self._compaction.check(*part, progress.fetched_offset, messages)
+                behind_s = progress.behind_s(now_s)
+                self._compaction.check(*part, progress.fetched_offset, messages, behind_s=behind_s)
             task.add(topic, messages, now_s)
             if progress.is_loading and progress.loads_to_end:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)

@@ -80,6 +80,13 @@ class KafkaAdmin(ClusterLogs, Admin):
 
         return is_compacted(self._cluster, part, start_offset, end_offset)
 
+    def waited_s(self, part: Partition, offset: int) -> float | None:
+        from flowlog.client.unread import unread_records  # The protocol takes long to import.
+
+        now_ms = self.clock.now_ms()
+        found = unread_records(self._cluster, [(part, offset)], now_ms=now_ms, read_timeout_s=1.0)
+        return found[part, offset].waited_s if found else None
+
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         cluster = self._cluster
         with topics.with_new_topic(cluster, lambda: RecordWriter(cluster, topic)) as writer:

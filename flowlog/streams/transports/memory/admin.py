@@ -105,6 +105,9 @@ class MemoryAdmin(Admin):
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
         return False
 
+    def waited_s(self, part: Partition, offset: int) -> float | None:
+        return None
+
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         for row in rows:
             with self._change() as cluster:
