@@ -51,6 +51,7 @@ from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, HEADER_BYTES, LENGTH
 from flowlog.records.builder import seal
 
 from .cut import image_of
+from .expiry import ExpiryCheck
 from .manifest import Manifest, Piece
 from .offloading import Offloader, RestorePrefix
 from .target import Progress, Target
@@ -98,13 +99,16 @@ def restore(
     for topic in tiered if store is None else ():
         image.apply(ConfigRecord(ResourceType.TOPIC, topic, TOPIC_ENABLE, None))
         notice(f"topic {topic} was tiered; without --remote-storage it becomes an ordinary topic")
+    expiry = ExpiryCheck(manifest, image, now_ms=SystemClock().now_ms())
     with _unfinished(data_dir):
         _check_room(manifest, data_dir, set(tiered), has_store=store is not None)
         _write_metadata(image, config)
-        prefix = anyio.run(_write_logs, target, manifest, config, progress, store)
+        prefix = anyio.run(_write_logs, target, manifest, config, progress, store, expiry)
         anyio.run(_end_transactions, config)
         if prefix is not None:
             prefix.hand_over()
+    if warning := expiry.warning():
+        notice(warning)
 
 
 def _check_room(
@@ -214,6 +218,7 @@ async def _write_logs(
     config: BrokerConfig,
     progress: Progress,
     store: ObjectStore | None,
+    expiry: ExpiryCheck,
 ) -> RestorePrefix | None:
     async with _opened(config) as node:
         prefix = None if store is None else RestorePrefix(store, node)
@@ -234,10 +239,13 @@ async def _write_logs(
                 if offloader is not None:
                     if piece is copy.pieces[-1]:  # Else each partition would leave a segment here.
                         log.roll()
+                    if len(log.segments) > 1:
+                        expiry.check(copy, log)
                     await offloader.move_closed_segments()
             epoch, now_ms = partition.leader_epoch, node.clock.now_ms()
             _fill(log, end_offset=copy.end_offset, leader_epoch=epoch, now_ms=now_ms)
             log.delete_records_before(copy.start_offset)
+            expiry.check(copy, log)
     return prefix
 
 
