@@ -106,6 +106,14 @@ def _code_warnings(
         elif _has_missed_records(topology, inventory, node):
             message = f"the app has run without {node.name}, which lacks the records of that time"
             yield needs_recompute(node.name, message)
+        elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
+            old_python, _, old_code = old.code.partition(":")
+            python, _, code = now.stores[node.name].code.partition(":")
+            # Steps without functions have the same checksum under any Python.
+            if old_code and old_python != python and old_code != code:
+                message = f"it is unknown whether {node.name} has changed: its functions ran on Python 3.{old_python}, and cannot be compared on 3.{python}"
+                hint = rebuild_hint(inventory.app, "ignore this if you have not changed them")
+                yield ChangeFinding(node.name, message, hint=hint)
     for node, topic in _new_on_consumed_topics(topology, inventory):
         message = (
             f"{node.name} is new, and lacks the records of {topic} that the app has already read"

@@ -518,3 +518,23 @@ def test_an_app_without_internal_topics_has_no_definition_to_log():
     app = fl.App("app")
     app.topic("lines", value=str).to("out")
     assert define(app.topology(), {"lines": "id"}).id == ""
+
+
+@pytest.mark.parametrize("change", ["", "key"])
+def test_functions_that_ran_on_another_python_are_reported_as_not_compared(change: str) -> None:
+    inventory = after_running(shop())
+    stores = {
+        name: msgspec.structs.replace(store, code="9:1234abcd", other_codes=())
+        for name, store in inventory.definition.stores.items()
+    }
+    # The checksum of a step without functions differs only in the version.
+    same = inventory.definition.stores["many"].code.partition(":")[2]
+    stores["many"] = msgspec.structs.replace(stores["many"], code=f"9:{same}")
+    earlier = msgspec.structs.replace(inventory.definitions[0], stores=stores)
+    topology, inventory = shop(change).topology(), replace(inventory, definitions=(earlier,))
+
+    assert not problems(topology, inventory)
+    [warning] = doubts(topology, inventory)
+    assert "unknown whether counts has changed: its functions ran on Python 3.9" in warning
+    assert "ignore this if you have not changed them" in warning
+    assert "version=2" in warning
