@@ -15,6 +15,7 @@ import flowlog as fl
 from flowlog import __version__
 from flowlog.base.ports import free_ports
 from flowlog.broker import embedded
+from flowlog.broker.cluster.joining import JOIN
 from flowlog.broker.handlers import describe_cluster
 from flowlog.cli.apps import load_app
 from flowlog.cli.doctor import cluster as cluster_checks
@@ -51,6 +52,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.security.secured import Keys
 from tests.console.world import broker_with_set_aside_records
 from tests.e2e.running_worker import RunningWorker
+from tests.e2e.waiting import wait_until
 
 APP = """
 import flowlog as fl
@@ -223,6 +225,20 @@ def test_a_broker_shows_its_own_version_or_that_it_reports_none(doctor, monkeypa
             code, found = doctor(broker.bootstrap)
             assert code == 0
             assert f"broker 1 {words}" in found["broker-version"].message
+
+
+@pytest.mark.thorough
+def test_different_retention_of_brokers_is_a_warning_until_it_is_set_for_all(doctor, run, tmp_path):
+    with BrokerProcess(tmp_path / "first", {}) as first:
+        joining = {"node.id": "2", JOIN: first.bootstrap, "log.retention.hours": "1"}
+        with BrokerProcess(tmp_path / "second", joining):
+            wait_until(lambda: "retention" in doctor(first.bootstrap)[1], what="compared")
+            found = doctor(first.bootstrap)[1]["retention"]
+            assert found.status == "warning"
+            assert "log.retention.ms: 604800000 on broker 1, 3600000 on broker 2" in found.message
+            assert run("cluster", "health", "-b", first.bootstrap)[0] == 0
+            assert run("cluster", "set", "log.retention.ms=-1", "-b", first.bootstrap)[0] == 0
+            wait_until(lambda: "retention" not in doctor(first.bootstrap)[1], what="the same")
 
 
 def test_a_broker_that_is_down_does_not_hide_the_versions_of_the_others(flowlog_broker):

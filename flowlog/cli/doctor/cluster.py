@@ -1,4 +1,4 @@
-"""Checks the cluster: what `flowlog cluster health` does, versions, the clock, hanging transactions."""
+"""Checks the cluster: what `flowlog cluster health` does, versions, retention, the clock, hanging transactions."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ from flowlog.cli.txn import MAX_TIMEOUT_S
 from flowlog.client.broker_versions import NOT_REPORTED, broker_versions
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import Broker, ClusterAdmin, Problem
+from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import Address
 from flowlog.client.transactions import TransactionAdmin
 
 from .findings import NAMES_SHOWN, Finding, guarded, listed
 
 SKEW_MS: Final = 5_000
+_RETENTION: Final = ("log.retention.ms", "log.retention.bytes", "log.cleanup.policy")
 _REMEDIES: Final = {
     "no-controller": "start the voters that are down",
     "voter-away": "start it: the cluster stops when it loses the majority of its voters",
@@ -94,6 +97,40 @@ def check_broker_versions(cluster: Cluster) -> Iterator[Finding]:
             yield Finding("broker-version", "ok", message)
         else:
             yield Finding("broker-version", "ok", f"broker {node} runs {version}")
+
+
+def check_retention(cluster: Cluster) -> Iterator[Finding]:
+    """Only a warning, because the brokers differ while a rolling restart changes a setting."""
+    nodes = sorted(cluster.metadata().brokers)
+    if len(nodes) < 2:
+        return
+    found: dict[int, dict[str, str]] = {}
+    for node in nodes:
+        try:
+            found[node] = _default_retention(cluster, node)
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            yield Finding("retention", "skipped", f"cannot ask broker {node} for its retention")
+    for name in _RETENTION:
+        if len({settings[name] for settings in found.values()}) > 1:
+            values = ", ".join(f"{one[name]} on broker {node}" for node, one in found.items())
+            yield Finding(
+                "retention",
+                "warning",
+                f"the brokers differ in {name}: {values}",
+                "a leader that keeps less deletes the records on all replicas. Start all brokers"
+                f" with the same settings, or run flowlog cluster set {name}=VALUE",
+            )
+
+
+def _default_retention(cluster: Cluster, node: int) -> dict[str, str]:
+    described = describe_settings(cluster, ResourceKind.BROKER, str(node))
+    values = {one.name: one.value for one in described if one.value is not None}
+    for name, unit_ms in ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000):
+        if name in values:  # Apache Kafka shows the time only in the unit in which it was given.
+            values.setdefault("log.retention.ms", str(max(-1, int(values[name]) * unit_ms)))
+    return {name: ",".join(sorted(values.get(name, "").split(","))) for name in _RETENTION}
 
 
 def check_transactions(cluster: Cluster) -> Iterator[Finding]:
