@@ -37,7 +37,8 @@ VALUES = {
     date: [date(2026, 1, 2)],
     datetime: [datetime(2026, 1, 2, tzinfo=one) for one in (None, UTC, ZoneInfo("Asia/Tokyo"))],
     Colour: list(Colour),
-    Literal["x", "7"]: ["x", "7"],  # The oldest msgspec takes no Literal with both text and numbers.
+    # The oldest msgspec takes no Literal with both text and numbers.
+    Literal["x", "7"]: ["x", "7"],
     Literal[7, 8]: [7, 8],
     Annotated[int, msgspec.Meta(ge=1)]: [0, 7],
     list[float | None]: [[], [1.5, None], [nan], (1.0,)],
