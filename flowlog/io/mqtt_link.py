@@ -69,6 +69,7 @@ class MqttLink:
     """With `is_clean`, it replaces the client's session by one that ends with the connection.
 
     has_identifiers: the server says which subscription has brought a message.
+    is_taken_over: the server says that it has given the session to another connection.
     expiry_s: the server's limit on how long the session outlasts the connection.
     """
 
@@ -95,6 +96,10 @@ class MqttLink:
     @property
     def is_open(self) -> bool:
         return self._client.socket() is not None
+
+    @property
+    def is_taken_over(self) -> bool:
+        return self._end_reason is not None and self._end_reason.value == _TAKEN_OVER
 
     def connect(self) -> bool:
         """Log in. Returns whether the server had the session."""

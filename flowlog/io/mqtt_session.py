@@ -11,6 +11,8 @@ MQTT cannot list a session's subscriptions, so the positions record them. A stor
 from __future__ import annotations
 
 import logging
+import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import partial
@@ -41,6 +43,12 @@ if TYPE_CHECKING:
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
 _SWEPT_TOPICS_MAX: Final = 10_000
+_TAKEOVERS_MAX: Final = 3
+"""In `_TAKEOVER_PERIOD_S`. A worker loses its session once when its task moves to another worker."""
+_TAKEOVER_PERIOD_S: Final = 300.0
+
+_takeovers: Final = defaultdict[str, list[float]](list)
+"""By client id, when this process has lost the session to another connection."""
 
 
 def resources(source: Mqtt, run: SourceRun) -> list[OutsideResource]:
@@ -196,6 +204,21 @@ class Session:
     def close(self) -> None:
         """Disconnect. The session stays at the server."""
         self._link.close()
+        if self._link.is_taken_over:
+            self._note_takeover()
+
+    def _note_takeover(self) -> None:
+        times, now_s = _takeovers[self._client_id], time.monotonic()
+        times[:] = [one for one in times if now_s - one < _TAKEOVER_PERIOD_S] + [now_s]
+        if len(times) >= _TAKEOVERS_MAX:
+            times.clear()
+            note_loss("source")
+            log.error(
+                "another client keeps taking over the MQTT session %s, so source %s gets only a part"
+                " of the messages; give each deployment its own client_id=",
+                self._client_id,
+                self._run.name,
+            )
 
     def _subscribe(self, added: Sequence[str]) -> None:
         for one in self._filters.subscriptions:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
 from flowlog.streams.time_units import time_text, unit_advice
+
+log: Final = logging.getLogger("flowlog.streams")
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -92,6 +96,25 @@ def timestamp_ms_of(value: int | datetime) -> int:
         )  # Rounding up could cross into the next window.
     problem = f"a timestamp is an int (ms) or a datetime, not {type(value).__name__}"
     raise TypeError(_with_advice(problem, value))
+
+
+def event_time_ms_of(value: int | datetime) -> int:
+    """Like `timestamp_ms_of`, for what `ts=` has read. Such a time was made on another machine."""
+    if isinstance(value, int):
+        return value
+    if isinstance(value, datetime) and value.tzinfo is None:
+        _warn_of_local_time()
+    return timestamp_ms_of(value)
+
+
+@cache
+def _warn_of_local_time() -> None:
+    log.warning(
+        "ts= has read a datetime without a time zone, and takes it for this machine's local time"
+        " (%s). If the producer meant another zone, records fall into the wrong windows; send times"
+        " with a zone, or add it, as in ts=lambda value: value.at.replace(tzinfo=UTC)",
+        datetime.now().astimezone().tzname(),
+    )
 
 
 @dataclass(frozen=True, init=False)

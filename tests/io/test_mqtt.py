@@ -86,6 +86,22 @@ def test_a_lost_session_is_reported(server, caplog):
 
 
 @pytest.mark.servers
+def test_a_session_that_is_shared_with_another_deployment_is_reported(server, caplog):
+    source = fl.io.mqtt(server.url, "a", value=Numbered, client_id="shared")
+    before = noted_losses()
+    for _ in range(3):
+        assert noted_losses() == before
+        with reading(source) as chunks, closing(MqttLink(source, "shared")) as other:
+            while next(chunks).positions:
+                pass
+            other.connect()
+            with pytest.raises(ConnectionError, match="its own client_id="):
+                take(chunks, 1)
+    assert noted_losses() - before == {"source": 1}
+    assert "keeps taking over the MQTT session shared" in caplog.text
+
+
+@pytest.mark.servers
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # paho leaves a failed handshake open.
 def test_tls_and_a_password(tmp_path):
     authority, ca, key = Authority.create(), tmp_path / "ca.pem", tmp_path / "key.pem"

@@ -15,6 +15,7 @@ from pydantic.alias_generators import to_camel
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError
+from flowlog.streams.serdes.formats import debezium_columns
 from tests.streams.test_topic_formats import record, written
 
 
@@ -133,6 +134,16 @@ def named(name):
 )
 def test_columns_are_exact(kind, value, schema, options, expected):
     assert column(kind, value, schema, **options) == expected
+
+
+def test_each_guess_of_a_columns_unit_gives_one_warning(caplog):
+    debezium_columns._warn_of_guess.cache_clear()
+    column(datetime, 1772600767891, time_unit="ms")
+    column(datetime, 1772600767891, named("Timestamp"))
+    assert not caplog.records
+    for number in 1772600767891, 1772600767892, 1772600767891000:
+        column(datetime, number)
+    assert [one.args for one in caplog.records] == [("a", "ms"), ("a", "us")]
 
 
 @pytest.mark.parametrize(

@@ -666,3 +666,14 @@ def test_a_root_model_is_written_as_its_root(root):
     kind = pydantic.RootModel[root]
     value = kind((Counted(at=1), Timed(at=SECOND_DAY)))
     assert read_back(fl.avro(kind), value) == value
+
+
+@pytest.mark.parametrize(
+    ("written", "given", "is_guessed"),
+    [("long", None, True), (MILLIS, None, False), ("long", record(at=MILLIS), False)],
+)
+def test_a_unit_that_pydantic_guesses_gives_a_warning(written, given, is_guessed, caplog):
+    model = pydantic.create_model("Row", at=(datetime, ...))
+    found = read_back(fl.avro(model, schema=given), {"at": 1772600767000}, record(at=written))
+    assert found.at.timestamp() == 1772600767
+    assert ("pydantic guesses its unit" in caplog.text) == is_guessed

@@ -128,11 +128,13 @@ class Postgres(Dialect):
         if deleted:
             doomed = self._keys.rows_with(self._stage(driver, keys, deleted))
             done = driver.execute(f"DELETE FROM {doomed}")
+            self._keys.check_spelling(driver, deleted)
             effects.check_deleted(doomed, len(deleted), done.rowcount)
         if rows and target.is_keyed:
             staged = self._stage(driver, names, rows)
             done = driver.execute(f"{insert} {staged} {target.on_conflict}")
             self._keys.check_upserted(driver, staged)
+            self._keys.check_spelling(driver, rows)
             effects.check_upserted(staged, len(rows), done.rowcount)
         elif rows and effects.has_row_security:  # COPY is refused there.
             done = driver.execute(f"{insert} {self._stage(driver, names, rows)}")

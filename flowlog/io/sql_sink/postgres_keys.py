@@ -1,14 +1,25 @@
-"""Keeps keys apart that `citext` or a nondeterministic collation of PostgreSQL finds equal."""
+"""Keeps keys apart that `citext` or a nondeterministic collation of PostgreSQL finds equal.
+
+Some types store a text in their own spelling. The table then cannot tell two keys apart, so the sink
+warns of a key that is spelled otherwise.
+"""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any, Final
 
 import psycopg
 
-from .dialect import Found, Target, key_collision, quoted
+from .dialect import Found, Row, Target, key_collision, quoted
 
+log: Final = logging.getLogger("flowlog.io")
+
+_RESPELLING_TYPES: Final = "character", "inet", "cidr", "macaddr", "interval"
+_RESPELLED: Final = """
+SELECT FROM unnest(%s::text[]) AS given WHERE given <> rtrim(format('%%s', given::{})) LIMIT 1
+"""
 _COLLATIONS: Final = """
 SELECT indexrelid, attname::text, collnamespace::regnamespace || '.' || quote_ident(collname),
     EXISTS (SELECT FROM pg_collation c WHERE c.oid IN (attcollation, indcollation[place])
@@ -35,6 +46,27 @@ class LooseKeys:
                 loose.add(name)
         self._exact = [f'{quoted(x)}::text COLLATE "C"' for x in target.key_names if x in loose]
         self._indexes = [one for one in indexes.values() if one.keys() == set(target.key_names)]
+        types = {one.name: one.type for one in found}
+        self._respelling = {
+            at: types[one.name]
+            for at, one in enumerate(target.layout.columns[: target.layout.key_count])
+            if one.kind == "text" and types.get(one.name, "").partition("(")[0] in _RESPELLING_TYPES
+        }
+
+    def check_spelling(self, driver: psycopg.Connection[Any], rows: Sequence[Row]) -> None:
+        """Warns once for each column. Call it when the server has accepted the rows' texts."""
+        for at, column_type in list(self._respelling.items()):
+            texts = [row[at] for row in rows]
+            if driver.execute(_RESPELLED.format(column_type), [texts]).rowcount:
+                del self._respelling[at]
+                log.warning(
+                    "PostgreSQL's type %s changes the spelling of keys in the column %s of %s, so two"
+                    " keys of the app may overwrite each other; spell each key as PostgreSQL prints"
+                    " it, or give the column the type text",
+                    column_type,
+                    quoted(self._target.key_names[at]),
+                    self._target.quoted,
+                )
 
     def rows_with(self, staged: str) -> str:
         """What follows FROM to name the target's rows that have exactly the staged keys."""

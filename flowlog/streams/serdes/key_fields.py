@@ -1,4 +1,7 @@
-"""Reports equal keys that get different bytes because one of them was read from JSON.
+"""Reports equal keys that get different bytes because they have other fields, or another order.
+
+A dict is written in the order of its entries. A Struct with `omit_defaults` leaves out a field only
+if its value is the very object that is its default.
 
 If the JSON lacks a field with a default, msgspec omits that field when it writes the dataclass. It
 writes an attrs object in the order in which its fields were read. Classes with slots do neither.
@@ -10,12 +13,13 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from functools import cache
 from types import NoneType
 from typing import Any, Final
 
 from flowlog.schema.annotations import describe
+from flowlog.schema.model import DataType
 from flowlog.streams.losses import note_loss
 
 from .copying import copy_value
@@ -28,6 +32,10 @@ _SCALARS: Final = frozenset((bytes, str, int, float, bool, NoneType))
 _REMEDY: Final = (
     "declare each class in the key with slots=True, and rebuild the tables that have such keys"
 )
+_FORM_REMEDY: Final = (
+    "build each dict in the key with its entries in one order, declare no Struct in it with"
+    " omit_defaults, and rebuild the tables that have such keys"
+)
 
 log: Final = logging.getLogger("flowlog.streams.keys")
 
@@ -36,7 +44,64 @@ Encode = Callable[[Any], bytes]
 
 def with_field_check(key_type: Any, encode: Encode) -> Encode:
     """`encode` itself, unless equal keys of this type can have different fields."""
-    return _FieldCheck(key_type, encode).encode if _may_vary(key_type) else encode
+    if _may_vary(key_type):
+        encode = _FieldCheck(key_type, encode).encode
+    if any(map(_has_free_form, describe(key_type).walk())):
+        encode = _FormCheck(key_type, encode).encode
+    return encode
+
+
+class _Spellings:
+    """The bytes that each recent key had first."""
+
+    def __init__(self, name: str, remedy: str) -> None:
+        self.has_reported = False
+        self._name, self._remedy = name, remedy
+        self._first: dict[Hashable, bytes] = {}
+
+    def add(self, identity: Hashable, data: bytes) -> None:
+        """Equal keys have the same `identity`."""
+        if len(self._first) >= KEYS_MAX:
+            self._first.clear()
+        if self._first.setdefault(identity, data) != data:
+            self.has_reported = True
+            note_loss("keys")
+            log.error(
+                "two equal keys of type %s have different bytes, so tables and joins treat them as"
+                " different keys; %s",
+                self._name,
+                self._remedy,
+            )
+
+
+class _FormCheck:
+    """No order of a dict is the usual one, so it reports only a key that it meets in two forms."""
+
+    def __init__(self, key_type: Any, encode: Encode) -> None:
+        self._encode, self._spellings = encode, _Spellings(type_name(key_type), _FORM_REMEDY)
+        self._seen: set[bytes] = set()
+
+    def encode(self, key: Any) -> bytes:
+        data = self._encode(key)
+        if data not in self._seen and not self._spellings.has_reported:
+            if len(self._seen) >= KEYS_MAX:
+                self._seen.clear()
+            self._seen.add(data)
+            self._spellings.add(_identity(key), data)
+        return data
+
+
+def _has_free_form(part: DataType) -> bool:
+    if part.kind in ("map", "json") or (isinstance(part.cls, type) and issubclass(part.cls, dict)):
+        return True
+    return bool(getattr(getattr(part.cls, "__struct_config__", None), "omit_defaults", False))
+
+
+def _identity(value: Any) -> Hashable:
+    """It ignores the order of fields and entries, but tells 1 from 1.0, as the bytes do."""
+    if type(value) in _SCALARS or (parts := parts_of(value)) is None:
+        return repr(value)
+    return type(value), frozenset((repr(name), _identity(one)) for name, one in parts.items())
 
 
 class _FieldCheck:
@@ -44,13 +109,12 @@ class _FieldCheck:
 
     def __init__(self, key_type: Any, encode: Encode) -> None:
         self._name, self._encode = type_name(key_type), encode
-        self._spellings: dict[bytes, bytes] | None = None
-        """From the usual bytes of a recent key to those that it had first. None before the warning."""
-        self._has_reported = False
+        self._spellings: _Spellings | None = None
+        """None before the warning."""
 
     def encode(self, key: Any) -> bytes:
         data = self._encode(key)
-        if self._has_reported:
+        if self._spellings is not None and self._spellings.has_reported:
             return data
         constructed = _as_constructed(key)
         usual = data if constructed is key else self._encode(constructed)
@@ -60,24 +124,14 @@ class _FieldCheck:
 
     def _compare(self, usual: bytes, data: bytes) -> None:
         if self._spellings is None:
-            self._spellings = {}
+            self._spellings = _Spellings(self._name, _REMEDY)
             log.warning(
                 "a key of type %s is written as it was read, not with all its fields in their order."
                 " A query or a join with an equal key that your code creates will not find it; %s",
                 self._name,
                 _REMEDY,
             )
-        if len(self._spellings) >= KEYS_MAX:
-            self._spellings.clear()
-        if self._spellings.setdefault(usual, data) != data:
-            self._has_reported = True
-            note_loss("keys")
-            log.error(
-                "two equal keys of type %s have different bytes, so tables and joins treat them as"
-                " different keys; %s",
-                self._name,
-                _REMEDY,
-            )
+        self._spellings.add(usual, data)
 
 
 def _may_vary(key_type: Any) -> bool:

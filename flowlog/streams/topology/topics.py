@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.functions import signature_of
-from flowlog.streams.records import timestamp_ms_of
+from flowlog.streams.records import event_time_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
 
@@ -133,7 +133,7 @@ def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> 
         return None
     if callable(ts):
         read = ts
-        return _made_from(ts, lambda value: timestamp_ms_of(read(value)))
+        return _made_from(ts, lambda value: event_time_ms_of(read(value)))
     return _field_reader(ts, value_type.type if isinstance(value_type, Serde) else value_type)
 
 
@@ -167,7 +167,7 @@ def _field_reader(field: str, value_type: Any) -> TimestampOf:
             f" lambda value: int(float(value.{field}) * 1000)",
         )
     if is_dict(value_type):
-        return lambda value: timestamp_ms_of(value[field])
+        return lambda value: event_time_ms_of(value[field])
     if kind is int:
         return attrgetter(field)  # Its serde gives an int, or refuses the record.
-    return _made_from(field, lambda value: timestamp_ms_of(getattr(value, field)))
+    return _made_from(field, lambda value: event_time_ms_of(getattr(value, field)))

@@ -147,6 +147,30 @@ def test_keys_that_only_the_target_finds_equal_do_not_share_a_row(db, key, index
         assert (send(writer, ("a", None)), rows_of(db)) == ({}, {twin: "z"})
 
 
+@servers
+@pytest.mark.parametrize("value", ["x", None])
+@pytest.mark.parametrize(
+    ("column_type", "usual", "other"),
+    [
+        ("character(4)", "ab", "ab "),
+        ("inet", "10.0.0.1", "10.0.0.1/32"),
+        ("cidr", "10.0.0.0/8", "10/8"),
+        ("macaddr", "08:00:2b:01:02:03", "08-00-2B-01-02-03"),
+        ("interval", "01:00:00", "60 minutes"),
+    ],
+)
+def test_a_key_that_postgresql_respells_gives_a_warning(
+    pg, caplog, column_type, usual, other, value
+):
+    pg.sql(f"CREATE TABLE t (key {column_type} PRIMARY KEY, value text)")
+    with opened(pg, str) as writer:
+        send(writer, (usual, "w"))
+        assert "changes the spelling" not in caplog.text
+        send(writer, (other, value))
+        send(writer, (other, value))
+    assert caplog.text.count("changes the spelling") == 1
+
+
 def users_app(db):
     db.sql(TABLE)
     app = fl.App("users", partitions=3, on_error=fl.dlq())

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Generic, NamedTuple, NewType, TypeVar
+from typing import Generic, NamedTuple, NewType, TypedDict, TypeVar
 
 import attrs
 import msgspec
@@ -155,3 +155,41 @@ def test_slots_give_equal_keys_one_row(has_slots, counts, losses):
             t.send_raw("visits", b'{"to":%b}' % place, key=b"1")
         assert [count for _, count in t.table(visits).items()] == counts
     assert noted_losses()["keys"] == losses
+
+
+class Sparse(msgspec.Struct, frozen=True, omit_defaults=True):
+    city: str
+    country: str = "CH"
+
+
+class Entries(TypedDict):
+    a: int
+    b: int
+
+
+AB, BA = {"a": 1, "b": 2}, {"b": 2, "a": 1}
+
+
+@pytest.mark.parametrize(
+    ("key_type", "first", "equal"),
+    [
+        (dict, AB, BA),
+        (dict[str, int], AB, BA),
+        (Entries, AB, BA),
+        (tuple[int, dict[str, int]], (1, AB), (1, BA)),
+        (Sparse, Sparse("Bern"), msgspec.json.decode(WHOLE, type=Sparse)),
+    ],
+)
+def test_a_dict_or_a_sparse_struct_in_two_forms_gives_a_loss(key_type, first, equal, caplog):
+    serde = key_serde_for(key_type)
+    assert serde.encode(first) == serde.encode(first) == msgspec.json.encode(first)
+    assert not levels(caplog)
+    assert serde.encode(equal) == serde.encode(equal) != serde.encode(first)
+    assert (levels(caplog), noted_losses()["keys"]) == (["ERROR"], 1)
+
+
+def test_dicts_that_differ_may_have_any_order():
+    serde = key_serde_for(dict)
+    for key in AB, {"b": 1, "a": 2}, {"b": 2, "a": 1.0}, {"a": [1, 2]}, {"a": [2, 1]}:
+        serde.encode(key)
+    assert not noted_losses()["keys"]

@@ -8,7 +8,9 @@ from typing import Any, TypedDict
 
 import pytest
 
+import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.streams import records
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.topics import timestamp_reader
 
@@ -43,6 +45,19 @@ def test_event_time_is_read_in_milliseconds(ts: Any, value_type: Any, value: Any
     read = timestamp_reader(ts, value_type)
     assert read is not None
     assert read(value) == 12_345
+
+
+@pytest.mark.parametrize("ts", ["at", lambda event: event.at])
+@pytest.mark.parametrize(("at", "warnings"), [(datetime(2026, 5, 1), 1), (AT, 0)])
+def test_a_time_without_a_zone_gives_one_warning(ts, at, warnings, caplog):
+    records._warn_of_local_time.cache_clear()
+    app = fl.App("times")
+    events = app.topic("events", value=Event, ts=ts)
+    events.count(name="counts", window=fl.tumbling("1d"))
+    with app.test() as t:
+        for _ in range(3):
+            t.send(events, Event(0, at), key="a")
+    assert caplog.text.count("without a time zone") == warnings
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a b", "a" * 250], ids=lambda name: name[:3])

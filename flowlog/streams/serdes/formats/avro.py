@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.registry.errors import InvalidSchemaError
@@ -16,12 +17,17 @@ from flowlog.schema.annotations import describe
 from flowlog.schema.avro import Scale, avro_schema
 from flowlog.schema.model import DataType
 from flowlog.streams.serdes.exact import atoms_of, proof_for
-from flowlog.streams.serdes.typed_json import type_name, types_in
+from flowlog.streams.serdes.typed_json import models_in, type_name, types_in
 
 from .binding import Codec, Place, Registration
 from .link import AnyRegistry, Cached, writer_schema
 from .plain_values import dumper, loader, with_defaults
 from .whole_keys import lacking, whole_keys
+
+log: Final = logging.getLogger("flowlog.streams")
+
+_TIMES: Final = "date", "time", "local-timestamp"
+"""How the names of Avro's logical types for times begin."""
 
 
 class Avro:
@@ -84,9 +90,15 @@ class Avro:
     ) -> Callable[[bytes], Any]:
         """A class needs no Avro resolution: it matches fields by name, whatever the record's is."""
         writer, load = writer_schema(registry, schema_id, "AVRO"), loader(self._kind)
-        for _, written, read in self._own.pairs(writer):
+        for place, written, read in self._own.pairs(writer):
             if "logicalType" not in read:  # The class has the plain type, as `int` for a time.
                 written.pop("logicalType", None)
+            elif self._is_derived and models_in(self._kind) and _lacks_unit(written, read):
+                log.warning(
+                    "the writer's schema has a plain number for the time in %s, so pydantic guesses"
+                    " its unit; give the unit in schema=",
+                    place,
+                )
         reader = None if self._is_derived or writer.identity == self._own.identity else self._own
         if is_key:
             for name in reader.left_out(writer) if reader else ():
@@ -95,6 +107,10 @@ class Avro:
         # Only a plain dict has room for the name of its branch.
         marks = any(one.kind == "json" for one in describe(self._kind).walk())
         return lambda data: load(writer.read(data, HEAD_BYTES, reader, marks_branches=marks))
+
+
+def _lacks_unit(written: dict[str, Any], read: dict[str, Any]) -> bool:
+    return "logicalType" not in written and read["logicalType"].startswith(_TIMES)
 
 
 def _tags_of(described: DataType) -> Tags:

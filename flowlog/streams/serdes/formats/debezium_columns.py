@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -15,6 +16,8 @@ import msgspec
 from flowlog.schema.avro import Scale, scale_of
 from flowlog.schema.model import ANY_JSON, SCALAR_CLASSES, DataType
 from flowlog.streams.serdes.typed_json import is_dict, json_serde, types_in
+
+log: Final = logging.getLogger("flowlog.streams")
 
 Unit = Literal["ms", "us", "ns"]
 Column = Mapping[str, Any]
@@ -140,6 +143,7 @@ class Columns:
         for likely, unit_ns in NANOSECONDS.items():
             years = number * unit_ns / _YEAR_NS
             if kind is datetime and -70 <= years < 230 and abs(years) >= 1:
+                _warn_of_guess(name, likely)
                 return likely
             if any(0 <= number * unit_ns - end_ns <= _DAY_NS for end_ns in _ENDS_OF_TIME):
                 break
@@ -147,6 +151,16 @@ class Columns:
             f'the record does not say the unit of {number}; add time_unit={{"{name}": "us"}}, or "ms"'
             " for a column with at most three digits after the seconds"
         )
+
+
+@cache
+def _warn_of_guess(column: str, unit: str) -> None:
+    log.warning(
+        "Debezium's records do not say the unit of the column %s, and flowlog guesses %s. Times near"
+        " 1970, or outside 1900 to 2199, may be read wrongly; give the column's unit as time_unit=",
+        column,
+        unit,
+    )
 
 
 @cache
