@@ -101,7 +101,8 @@ def _identity(value: Any) -> Hashable:
     """It ignores the order of fields and entries, but tells 1 from 1.0, as the bytes do."""
     if type(value) in _SCALARS or (parts := parts_of(value)) is None:
         return repr(value)
-    return type(value), frozenset((repr(name), _identity(one)) for name, one in parts.items())
+    named = frozenset((repr(name), _identity(one)) for name, one in parts.items())
+    return type(value).__name__, named
 
 
 class _FieldCheck:
