@@ -267,8 +267,8 @@ class FolderReader:
         elif known is not None and known.gone_ms is None and not self._reading.reads_again:
             raise ConnectorError(
                 f"{name} has changed within the {known.rows:,} rows that were read",
-                hint="restore it, or move it away; to read all its rows again, give it a new name"
-                ' or pass on_change="read_again"',
+                hint="restore it, or move it away, and put corrected rows into a new file; to read"
+                ' all its rows again, give it a new name or pass on_change="read_again"',
             )
         else:
             for old_name in moved:

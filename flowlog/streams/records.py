@@ -112,7 +112,8 @@ def _warn_of_local_time() -> None:
     log.warning(
         "ts= has read a datetime without a time zone, and takes it for this machine's local time"
         " (%s). If the producer meant another zone, records fall into the wrong windows; send times"
-        " with a zone, or add it, as in ts=lambda value: value.at.replace(tzinfo=UTC)",
+        " with a zone, or add it, as in ts=lambda value: value.at.replace(tzinfo=UTC)."
+        " An app that has windows needs a reset if that changes the times",
         datetime.now().astimezone().tzname(),
     )
 

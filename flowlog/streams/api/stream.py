@@ -621,7 +621,7 @@ def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: 
         raise TopologyError(
             f"cannot infer the type of the keys that {name} makes",
             code="TYPE_UNKNOWN",
-            hint="declare it: key=str",
+            hint="declare the type that the function returns, as in key=str or key=YourClass",
         )
     return key_serde_for(key_type)
 

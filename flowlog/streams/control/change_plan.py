@@ -14,8 +14,10 @@ from msgspec import structs
 from flowlog.base.text_values import plural
 from flowlog.errors import FlowlogError
 from flowlog.streams.dead_letters import Letter
+from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import rebuild_command, rebuild_hint
 from flowlog.streams.stored.versions import Versions
+from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
@@ -86,7 +88,9 @@ def problems(topology: Topology, inventory: Inventory) -> list[FlowlogError]:
 def doubts(topology: Topology, inventory: Inventory, option: str = "") -> list[str]:
     """The warnings with which a worker starts. `option`: see `ClientSettings`."""
     return [
-        f"{one.message}. Hint: {one.hint}" + (one.command and f". Try: {one.command}{option}")
+        f"{one.message}. Hint: {one.hint}"
+        + (". APP is the app's file or module" if "APP" in one.command.split() else "")
+        + (one.command and f". Try: {one.command}{option}")
         for one in advised_findings(topology, inventory)
         if not one.code
     ]
@@ -206,6 +210,7 @@ def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) 
         unfit = unfit_stores(topology, live, stores_to_keep(topology, live, tables))
         kept = stores_to_keep(topology, live, {*tables, *unfit})
         check_handover(topology, live, kept)
+        _check_same_times(topology, live)
     except FlowlogError as error:
         if error.code == "CANNOT_REBUILD" and not live.has_first_format:
             return ChangeRoute("reset", f"flowlog app reset {live.app}", obstacle=error)
@@ -214,6 +219,16 @@ def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) 
         kept = stores_to_keep(topology, live, tables)
         return ChangeRoute("rebuild", rebuild_command(tables), kept, restarts_first=True)
     return ChangeRoute("rebuild", rebuild_command({*tables, *unfit}), kept)
+
+
+def _check_same_times(topology: Topology, live: Inventory) -> None:
+    """A rebuild may be tried all the same. It fails at its switch if the stream times differ."""
+    for change in compare(live.definition, define(topology, {})):
+        if change.kind == "time":
+            raise StateError(
+                f"both versions must give the records of {change.detail} the same times",
+                code="CANNOT_REBUILD",
+            )
 
 
 def _blocking_letter(

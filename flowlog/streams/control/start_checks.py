@@ -95,6 +95,9 @@ def _code_warnings(
     changes = [one for one in compare(inventory.definition, now) if one.store not in migrated]
     changed = {one.store for one in changes if one.kind == "code"}
     yield from _late_outputs(topology, inventory, changes)
+    for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
+        message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
+        yield needs_recompute(name, message, cheaper="ignore this if every record keeps its time")
     for _, node in topology.stores():
         if node.name in changed:
             effect = (

@@ -22,7 +22,14 @@ from .row_paths import output_topics
 from .state_forms import form_change, have_same_values, state_form
 from .topology import Topology
 from .type_forms import TypeForm, retyped_fields
-from .wiring import code_checksums, is_other_code, row_functions, wiring
+from .wiring import (
+    code_checksums,
+    is_other_code,
+    is_other_time,
+    row_functions,
+    time_origins,
+    wiring,
+)
 
 MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
 
@@ -41,6 +48,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     migrations: by id, the `form` that each of its migrations takes, oldest first.
     retired: the ids of the types that it has been migrated from, also by earlier code.
     row_functions: see `row_functions`.
+    times: see `time_origins`; only for a store that depends on time.
     """
 
     form: str = ""
@@ -55,6 +63,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     migrations: dict[str, str] = {}
     retired: tuple[str, ...] = ()
     row_functions: dict[str, str] = {}
+    times: dict[str, str] = {}
 
     @property
     def type_id(self) -> str:
@@ -90,12 +99,12 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
 class Change:
     """A difference in one store. Its state cannot follow a change of form, wiring or row function.
 
-    detail: the change of the form, the fact of the wiring that is gone, the function's role, or a
-        new output topic ("" if it is unknown which one is new).
+    detail: the change of the form, the fact of the wiring that is gone, the function's role, the
+        topic whose `ts=` differs, or a new output topic ("" if it is unknown which one is new).
     """
 
     store: str
-    kind: Literal["form", "wiring", "row function", "code", "output"]
+    kind: Literal["form", "wiring", "row function", "time", "code", "output"]
     detail: str = ""
 
 
@@ -150,6 +159,7 @@ def _define_store(node: StoreNode, facts: tuple[str, ...], codes: list[str]) -> 
         migrations=migrations,
         retired=tuple(sorted(migrations)),
         row_functions=row_functions(node),
+        times=time_origins(node) if node.depends_on_time else {},
     )
 
 
@@ -208,6 +218,9 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
         for role, checksum in old.row_functions.items():
             if is_other_code(checksum, new.row_functions.get(role, checksum)):
                 yield Change(name, "row function", role)
+        for topic, origin in old.times.items():
+            if is_other_time(origin, new.times.get(topic, origin)):
+                yield Change(name, "time", topic)
         is_other = is_other_code(old.code, new.code)
         if is_other and {old.code, *old.other_codes}.isdisjoint((new.code, *new.other_codes)):
             yield Change(name, "code")

@@ -6,6 +6,7 @@ import re
 import typing
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from numbers import Integral
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar
@@ -149,6 +150,17 @@ def declared_ts(reader: TimestampOf) -> Any:
     return getattr(reader, "ts", reader)
 
 
+def ts_as_written(reader: TimestampOf) -> Any:
+    """Like `declared_ts`, but also the name of a dict's entry, which no fast path reads."""
+    if isinstance(reader, partial) and reader.func is _time_of_entry:
+        return reader.args[0]
+    return declared_ts(reader)
+
+
+def _time_of_entry(name: str, value: Any) -> int:
+    return event_time_ms_of(value[name])
+
+
 def _field_reader(field: str, value_type: Any) -> TimestampOf:
     try:
         hints = typing.get_type_hints(value_type)
@@ -167,7 +179,7 @@ def _field_reader(field: str, value_type: Any) -> TimestampOf:
             f" lambda value: int(float(value.{field}) * 1000)",
         )
     if is_dict(value_type):
-        return lambda value: event_time_ms_of(value[field])
+        return partial(_time_of_entry, field)
     if kind is int:
         return attrgetter(field)  # Its serde gives an int, or refuses the record.
     return _made_from(field, lambda value: event_time_ms_of(getattr(value, field)))

@@ -20,7 +20,9 @@ from .nodes import (
     SinkNode,
     SourceNode,
     StoreNode,
+    TableSourceNode,
 )
+from .topics import ts_as_written
 from .topology import SubTopology
 
 KEY_FUNCTION: Final = "key function"
@@ -89,6 +91,24 @@ def row_functions(node: StoreNode) -> dict[str, str]:
     if getters and not is_wired:
         checksums[KEY_FIELD] = f"any:{[one.__reduce__()[1] for one in getters]}"
     return checksums
+
+
+def time_origins(node: Node) -> dict[str, str]:
+    """For each topic that a step gets records from, what its `ts=` is; see `is_other_time`."""
+    if not isinstance(node, SourceNode | TableSourceNode):
+        return {name: ts for one in node.parents for name, ts in time_origins(one).items()}
+    reader = node.topic.timestamp_of
+    ts = "" if reader is None else ts_as_written(reader)
+    if isinstance(ts, str):
+        return {node.topic.name: f"any:{ts}"}
+    checksum = crc32(repr(list(_user_code([ts]))).encode())
+    return {node.topic.name: f"{sys.version_info.minor}:{checksum:x}"}
+
+
+def is_other_time(before: str, now: str) -> bool:
+    """Whether two `time_origins` differ. Functions of two Python versions cannot be compared."""
+    has_field = "any:" in (before[:4], now[:4])
+    return before != now if has_field else is_other_code(before, now)
 
 
 def _user_code(functions: Iterable[object], depth: int = 3) -> Iterator[str]:

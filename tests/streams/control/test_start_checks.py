@@ -2,7 +2,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from itertools import product
 from operator import attrgetter, itemgetter
 from typing import Any
 
@@ -538,3 +539,41 @@ def test_functions_that_ran_on_another_python_are_reported_as_not_compared(chang
     assert "unknown whether counts has changed: its functions ran on Python 3.9" in warning
     assert "ignore this if you have not changed them" in warning
     assert "version=2" in warning
+
+
+@dataclass
+class Reading:
+    at: int
+    sent: int
+
+
+def readings(ts, value=Reading):
+    app = fl.App("app")
+    topic = app.topic("readings", value=value, ts=ts)
+    topic.by(lambda _: "all", key=str, name="all").count(name="hours", window=fl.tumbling("1h"))
+    topic.count(name="total")
+    return app.topology()
+
+
+TIMES = None, "at", "sent", lambda one: one["at"], lambda one: one["at"] + 1
+
+
+@pytest.mark.parametrize("value", [Reading, dict])
+@pytest.mark.parametrize(("before", "now"), list(product(TIMES, repeat=2)))
+def test_a_change_of_event_time_is_a_warning_that_advises_a_reset(before, now, value):
+    inventory, topology = after_running(readings(before, value)), readings(now, value)
+    assert not problems(topology, inventory)
+    if before is now:
+        assert not doubts(topology, inventory)
+        return
+    [warning] = doubts(topology, inventory)
+    assert warning.startswith("the ts= of readings has changed: hours has")
+    assert warning.endswith("Try: flowlog app reset app")
+
+
+def test_a_definition_of_an_earlier_release_says_nothing_about_event_time():
+    inventory = after_running(readings("at"))
+    [definition] = inventory.definitions
+    stores = {x: msgspec.structs.replace(one, times={}) for x, one in definition.stores.items()}
+    earlier = msgspec.structs.replace(definition, stores=stores)
+    assert not doubts(readings("sent"), replace(inventory, definitions=(earlier,)))
