@@ -208,6 +208,12 @@ class MemoryFiles:
         same._changes = self._changes
         return same
 
+    def new_disk(self) -> MemoryFiles:
+        """An empty file system on the same machine. Its change times go on, as a clock does."""
+        empty = MemoryFiles()
+        empty._changes = self._changes
+        return empty
+
     def touch(self, inode: MemoryInode) -> None:
         """Update a file's times. Its change time is a counter."""
         inode.modified_ms, inode.changed_ns = self.now_ms, next(self._changes)

@@ -80,7 +80,7 @@ class SimulatedBroker:
 
     def lose_disk(self) -> None:
         self.kill()
-        self.files = MemoryFiles()
+        self.files = self.files.new_disk()
 
     def back_up(self, directory: str = DATA) -> Backup:
         """A copy of the data folder; the broker may be running."""

@@ -32,7 +32,7 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.peers import PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
-from flowlog.broker.storage.partition_log import PartitionLog, RemotePart
+from flowlog.broker.storage.partition_log import RemotePart
 from flowlog.errors import FlowlogError, KafkaError
 from flowlog.records.batch import RecordBatchView
 from flowlog.wire import follower_fetch, messages
@@ -131,8 +131,6 @@ class ReplicaFetcher:
         self._sessions: dict[int, _Session] = {}
         """The latest with each leader."""
         self._last_turn = 0
-        self._trimmed: dict[int, list[Followed]] = {}
-        """By leader, the replicas whose new log start offset is not on disk yet."""
         self._tasks: TaskGroup | None = None
 
     async def run(self) -> None:
@@ -180,11 +178,6 @@ class ReplicaFetcher:
             while led := [
                 one for one in self._partitions.followed.values() if one.leader == leader
             ]:
-                if leader in self._trimmed:
-                    await self._sync_all(
-                        self._trimmed.pop(leader), self._partitions.directories.keep_log_start
-                    )
-                    continue
                 address = self._address_of(leader)
                 now_ms = self._clock.monotonic_ms()
                 wanted = [one for one in led if one.retry_ms <= now_ms and self._max_bytes(one)]
@@ -194,8 +187,11 @@ class ReplicaFetcher:
                     self._note_failure(wanted, "it has no address for the inter-broker listener")
                     await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
                     continue
+                if trimmed := [one for one in wanted if one.has_unsynced_start]:
+                    await self._sync_all(trimmed, self._sync_start)
+                    continue
                 if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
-                    await self._sync_all(unflushed, self._group_commit.flush)
+                    await self._sync_all(unflushed, self._sync_end)
                     continue
                 try:
                     if unsure := [one for one in wanted if one.may_be_forked]:
@@ -259,19 +255,27 @@ class ReplicaFetcher:
         return response.rows[0][1]
 
     async def _sync_all(
-        self, unflushed: list[Followed], sync: Callable[[PartitionLog], Awaitable[None]]
+        self, unflushed: list[Followed], sync: Callable[[Followed], Awaitable[None]]
     ) -> None:
         """A fetch acknowledges the log start and end offsets, so they are synced first."""
 
         async def flush(followed: Followed) -> None:
             try:
-                await sync(followed.log)
+                await sync(followed)
             except (KafkaError, OSError) as error:
                 self._back_off(followed, error)
 
         async with anyio.create_task_group() as flushes:
             for one in unflushed:
                 flushes.start_soon(flush, one)
+
+    async def _sync_start(self, followed: Followed) -> None:
+        start_offset = followed.log.log_start_offset
+        await self._partitions.directories.keep_log_start(followed.log)
+        followed.has_unsynced_start = followed.log.log_start_offset != start_offset
+
+    async def _sync_end(self, followed: Followed) -> None:
+        await self._group_commit.flush(followed.log)
 
     def _begin_session(
         self, leader: int, wanted: list[Followed], wait_ms: int, *, is_steady: bool
@@ -328,7 +332,7 @@ class ReplicaFetcher:
     async def _flush_changed(self, session: _Session) -> None:
         """Flush what the next request acknowledges; end the session if anything changed meanwhile."""
         unflushed = [one for one in session.changed if one.log.flusher.must_flush_before_ack]
-        await self._sync_all(unflushed, self._group_commit.flush)
+        await self._sync_all(unflushed, self._sync_end)
         for one in session.changed:
             is_current = self._current(session, (one.topic_id, one.index)) is one
             if not is_current or one.log.flusher.must_flush_before_ack:
@@ -372,7 +376,7 @@ class ReplicaFetcher:
                     self._back_off(followed, error)
                 changed.append(followed)
                 must_flush = must_flush or followed.log.flusher.must_flush_before_ack
-                if row.diverging_epoch is not None or followed.leader in self._trimmed:
+                if row.diverging_epoch is not None or followed.has_unsynced_start:
                     session.is_over = True
         if len(body) > self._response_bytes // 2:  # There may have been no room for the last ones.
             self._fetch_last(session, response)
@@ -472,8 +476,8 @@ class ReplicaFetcher:
         if high_watermark > followed.high_watermark:
             followed.advance(high_watermark)
         if row.log_start_offset > log.log_start_offset:
+            followed.has_unsynced_start = True
             log.delete_records_before(min(row.log_start_offset, followed.high_watermark))
-            self._trimmed.setdefault(followed.leader, []).append(followed)
             if followed.reader is not None:
                 followed.reader.wake_all()
 

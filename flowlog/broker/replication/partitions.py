@@ -135,6 +135,8 @@ class Followed:
 
     Compaction keeps tombstones and markers for replicas that are behind, but not for a backup.
     """
+    has_unsynced_start: bool = False
+    """Its log start offset has moved, and is not on disk yet. A fetch would confirm that offset."""
     may_be_forked: bool = False
     """Its last batch must be compared with the leader's before it is fetched; see `forks`."""
     waits_for_store: bool = False

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import DEFAULT, AsyncMock
 
 import anyio
 import pytest
@@ -392,6 +393,18 @@ async def test_delete_records_wakes_fetches_and_waits_for_the_followers_checkpoi
     assert replica.log.log_start_offset == 2
     checkpoint.assert_awaited_with(replica.log)
     assert all(waiter.is_awake for waiter in waiters)
+
+
+async def test_a_follower_confirms_no_log_start_that_it_could_not_store(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair.fill("unstored")
+    directories = pair.second.partitions.directories
+    checkpoint = AsyncMock(wraps=directories.keep_log_start)
+    checkpoint.side_effect = [OSError(errno.EIO, "injected")] * 2 + [DEFAULT]
+    monkeypatch.setattr(directories, "keep_log_start", checkpoint)
+    assert await pair.delete("unstored", 2, 60_000) == (ErrorCode.none, 2)
+    assert checkpoint.await_count == 3
 
 
 async def test_a_leader_that_finds_damage_hands_over_and_fetches_the_records_again(
