@@ -99,7 +99,7 @@ def timestamp_ms_of(value: int | datetime) -> int:
 
 
 def event_time_ms_of(value: int | datetime) -> int:
-    """Like `timestamp_ms_of`, for what `ts=` has read. Such a time was made on another machine."""
+    """Like `timestamp_ms_of`, for what `ts=` has read. It warns once of a time without a zone."""
     if isinstance(value, int):
         return value
     if isinstance(value, datetime) and value.tzinfo is None:

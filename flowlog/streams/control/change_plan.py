@@ -222,7 +222,7 @@ def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) 
 
 
 def _check_same_times(topology: Topology, live: Inventory) -> None:
-    """A rebuild may be tried all the same. It fails at its switch if the stream times differ."""
+    """Raises StateError if `ts=` has changed. The rebuild itself checks times only at its switch."""
     for change in compare(live.definition, define(topology, {})):
         if change.kind == "time":
             raise StateError(

@@ -43,7 +43,7 @@ Encode = Callable[[Any], bytes]
 
 
 def with_field_check(key_type: Any, encode: Encode) -> Encode:
-    """`encode` itself, unless equal keys of this type can have different fields."""
+    """`encode` itself, unless equal keys of this type can have different bytes."""
     if _may_vary(key_type):
         encode = _FieldCheck(key_type, encode).encode
     if any(map(_has_free_form, describe(key_type).walk())):
