@@ -470,7 +470,12 @@ class ClusterAdmin:
             voter_directory_id=member.directory_id,
             listeners=(listener,),
         )
-        self._ask(request, (0, 1), f"make node {member.node_id} a voter", ALTERING)
+        # A node with a new folder shows its directory id only once it has caught up. So this
+        # refusal is not retried here: `set_voter` first looks the node up again.
+        action, not_fetching = f"make node {member.node_id} a voter", ErrorCode.request_timed_out
+        response = self._ask(request, (0, 1), action, ALTERING, tolerated=[not_fetching])
+        if response.error_code:
+            raise refusal(response.error_code, action, response.error_message)
 
     def remove_voter(self, member: QuorumMember) -> None:
         """Remove a voter, alive or dead; return once the change is complete."""

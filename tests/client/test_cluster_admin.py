@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
+from uuid import UUID
 
 import pytest
 from kio.schema.errors import ErrorCode
@@ -151,6 +153,31 @@ def test_a_voter_is_added_once_though_controllers_change() -> None:
     ):
         admin.set_voter(4, Address("host", 4))
     add_voter.assert_called_once()
+
+
+def test_a_new_folder_is_added_once_the_controller_knows_its_id() -> None:
+    """A node with an empty folder fetches without that id until it has caught up."""
+    admin, folder = ClusterAdmin(ClientSettings("host:1", timeout_s=1)), UUID(int=7)
+    views = [QuorumState(1, 1, 0, (QuorumMember(4, False, 0, 0, 0, to),)) for to in (None, folder)]
+    asked = []
+
+    def attempt(_brokers, _target, request, _versions, check):
+        def poll():
+            asked.append(request.voter_directory_id)
+            code = ErrorCode.none if asked[-1] == folder else ErrorCode.request_timed_out
+            response = messages.add_raft_voter.response.AddRaftVoterResponse(error_code=code)
+            check(response)
+            return response
+
+        return SimpleNamespace(poll=poll, pending=True, is_sent=True)
+
+    with (
+        closing(admin),
+        patch.object(admin, "quorum", side_effect=views),
+        patch.object(admin._wire, "_attempt", attempt),
+    ):
+        admin.set_voter(4, Address("host", 4))
+    assert asked == [None, folder]
 
 
 def test_a_node_that_never_fetches_is_reported() -> None:
