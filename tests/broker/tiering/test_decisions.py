@@ -42,6 +42,12 @@ def test_only_a_logs_own_records_count_as_copied(log: LocalLog, end_offset: int)
     assert decisions.copied_end(Head(entries=ENTRIES), log) == end_offset
 
 
+@pytest.mark.parametrize(("start_offset", "continues"), [(10, True), (9, False)])
+def test_deleted_records_cannot_contradict_a_log(start_offset: int, continues: bool) -> None:
+    log = LocalLog(start_offset, start_offset, 40, LeaderEpochCache([(1, 0)]), lambda _: CRC)
+    assert log.continues(entry(0, 10, epoch=0)) is continues
+
+
 def test_nothing_counts_as_copied_if_the_head_begins_after_the_log() -> None:
     assert decisions.copied_end(Head(entries=ENTRIES[1:]), local(0, 40)) == -1
 

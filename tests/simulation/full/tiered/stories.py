@@ -351,6 +351,16 @@ def retention_goes_on_without_a_remote_part_and_without_a_follower() -> None:
 
 
 @story
+def the_objects_of_deleted_records_do_not_wait_for_a_sweep() -> None:
+    with site_of(1) as site:
+        site.fill(13)
+        site.fail("fails", "list")
+        site.delete_records(12)
+        left = {"owner", f"{folder_of(site.log)}/head"}
+        site.wait(lambda: site.store.objects.keys() == left, "delete the objects")
+
+
+@story
 def lost_objects_are_noticed_without_a_reader_and_can_be_given_up() -> None:
     with site_of(1) as site:
         site.fill(13)
