@@ -138,7 +138,11 @@ class _FileSource:
             return Rec(row, key_of(row), None, None)
 
         self.info = SourceInfo(
-            description=pattern.text, value=value, key=key_type, checks_values=not callable(key)
+            description=pattern.text,
+            value=value,
+            key=key_type,
+            checks_values=not callable(key),
+            keyed_by=key or "",
         )
         self._reading = Reading(
             pattern=pattern,

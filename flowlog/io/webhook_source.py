@@ -79,6 +79,7 @@ def webhook(
         checks_values=True,
         http_path=path or repr(path),  # An empty one is refused like any other that is no path.
         checks_senders=verify is not None,
+        keyed_by=key or "",
     )
     return Webhook(info, key, verify, max_bytes)
 

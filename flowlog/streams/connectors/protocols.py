@@ -75,6 +75,8 @@ class SourceInfo:
 
     description: for logs and the console, such as a path. It must hold no password.
     value, key: as for `app.topic`.
+    keyed_by: if the user chooses its keys, that field's name or function; "" if the user chose none.
+        The plan warns when this changes.
     has_snapshot: it begins with the rows that exist, and once those are committed it sets the position
         "snapshot". If the app makes a table of it, the steps wait for that.
     on_every_worker: each worker reads it, at least once: it has no positions and no transactions.
@@ -96,6 +98,7 @@ class SourceInfo:
     http_path: str = ""
     checks_senders: bool = False
     is_endless: bool = False
+    keyed_by: str | Callable[[Any], Any] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,6 +98,10 @@ def _code_warnings(
     for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
         message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
         yield needs_recompute(name, message, cheaper="ignore this if every record keeps its time")
+    for name, topic in {one.store: one.detail for one in changes if one.kind == "key"}.items():
+        message = f"the key= of source {topic} has changed: its topic and {name} have the earlier records under their old keys"
+        hint = "ignore this if every record keeps its key. Otherwise keep the old key= and add a table with by=, or start anew: give the source a new name, and reset the app"
+        yield ChangeFinding(name, message, hint=hint)
     for _, node in topology.stores():
         if node.name in changed:
             effect = (

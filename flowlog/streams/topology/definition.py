@@ -25,9 +25,11 @@ from .type_forms import TypeForm, retyped_fields
 from .wiring import (
     code_checksums,
     is_other_code,
-    is_other_time,
+    is_other_origin,
+    origin_of,
     row_functions,
     time_origins,
+    topics_with_keys_of,
     wiring,
 )
 
@@ -49,6 +51,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     retired: the ids of the types that it has been migrated from, also by earlier code.
     row_functions: see `row_functions`.
     times: see `time_origins`; only for a store that depends on time.
+    keys: by source whose keys the store has, the `origin_of` that source's `key=`.
     """
 
     form: str = ""
@@ -64,6 +67,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     retired: tuple[str, ...] = ()
     row_functions: dict[str, str] = {}
     times: dict[str, str] = {}
+    keys: dict[str, str] = {}
 
     @property
     def type_id(self) -> str:
@@ -100,11 +104,11 @@ class Change:
     """A difference in one store. Its state cannot follow a change of form, wiring or row function.
 
     detail: the change of the form, the fact of the wiring that is gone, the function's role, the
-        topic whose `ts=` differs, or a new output topic ("" if it is unknown which one is new).
+        topic whose `ts=` or `key=` differs, or a new output topic ("" if it is unknown which one is new).
     """
 
     store: str
-    kind: Literal["form", "wiring", "row function", "time", "code", "output"]
+    kind: Literal["form", "wiring", "row function", "time", "key", "code", "output"]
     detail: str = ""
 
 
@@ -119,11 +123,16 @@ def define(
     if not own:
         return Definition()
     stores, inputs, watched = {}, {}, set(own)
+    keys = {
+        one.name: origin_of(one.info.keyed_by)
+        for one in topology.connectors
+        if one.kind == "source" and one.info.keyed_by is not None
+    }
     for sub_topology in topology.sub_topologies:
         facts, code = wiring(sub_topology), code_checksums(sub_topology)
         watched |= topology.topics_before(sub_topology)
         for node in sub_topology.stores:
-            store = _define_store(node, facts.get(node.name, ()), code[node.name])
+            store = _define_store(node, facts.get(node.name, ()), code[node.name], keys)
             old = None if before is None else before.stores.get(node.name)
             stores[node.name] = store if old is None else _remembering(old, store)
             if store.events is not None:
@@ -140,7 +149,9 @@ def define(
     )
 
 
-def _define_store(node: StoreNode, facts: tuple[str, ...], codes: list[str]) -> StoreDefinition:
+def _define_store(
+    node: StoreNode, facts: tuple[str, ...], codes: list[str], keys: Mapping[str, str]
+) -> StoreDefinition:
     form, aggregation = state_form(node), node.aggregation if isinstance(node, FoldNode) else None
     has_type = (form or node.is_table) and aggregation is None
     migrations = {one.id: state_form(node, one.old) for one in node.migrations if form}
@@ -160,6 +171,7 @@ def _define_store(node: StoreNode, facts: tuple[str, ...], codes: list[str]) -> 
         retired=tuple(sorted(migrations)),
         row_functions=row_functions(node),
         times=time_origins(node) if node.depends_on_time else {},
+        keys={name: keys[name] for name in sorted(topics_with_keys_of(node) & keys.keys())},
     )
 
 
@@ -219,8 +231,11 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
             if is_other_code(checksum, new.row_functions.get(role, checksum)):
                 yield Change(name, "row function", role)
         for topic, origin in old.times.items():
-            if is_other_time(origin, new.times.get(topic, origin)):
+            if is_other_origin(origin, new.times.get(topic, origin)):
                 yield Change(name, "time", topic)
+        for topic, origin in old.keys.items():
+            if is_other_origin(origin, new.keys.get(topic, origin)):
+                yield Change(name, "key", topic)
         is_other = is_other_code(old.code, new.code)
         if is_other and {old.code, *old.other_codes}.isdisjoint((new.code, *new.other_codes)):
             yield Change(name, "code")

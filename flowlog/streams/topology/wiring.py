@@ -94,19 +94,33 @@ def row_functions(node: StoreNode) -> dict[str, str]:
 
 
 def time_origins(node: Node) -> dict[str, str]:
-    """For each topic that a step gets records from, what its `ts=` is; see `is_other_time`."""
+    """For each topic that a step gets records from, the `origin_of` its `ts=`."""
     if not isinstance(node, SourceNode | TableSourceNode):
         return {name: ts for one in node.parents for name, ts in time_origins(one).items()}
     reader = node.topic.timestamp_of
-    ts = "" if reader is None else ts_as_written(reader)
-    if isinstance(ts, str):
-        return {node.topic.name: f"any:{ts}"}
-    checksum = crc32(repr(list(_user_code([ts]))).encode())
-    return {node.topic.name: f"{sys.version_info.minor}:{checksum:x}"}
+    return {node.topic.name: origin_of("" if reader is None else ts_as_written(reader))}
 
 
-def is_other_time(before: str, now: str) -> bool:
-    """Whether two `time_origins` differ. Functions of two Python versions cannot be compared."""
+def topics_with_keys_of(node: Node) -> set[str]:
+    """The topics whose records reach a step without being grouped by another key."""
+    if isinstance(node, SourceNode | TableSourceNode):
+        return {node.topic.name}
+    parents = () if getattr(node, "key_of", None) else node.parents
+    return {name for one in parents for name in topics_with_keys_of(one)}
+
+
+def origin_of(choice: object) -> str:
+    """What a `ts=` or a `key=` is: a field's name, or the checksum of a function."""
+    if isinstance(choice, str):
+        return f"any:{choice}"
+    if isinstance(choice, attrgetter | itemgetter):
+        return f"any:{','.join(map(str, choice.__reduce__()[1]))}"
+    checksum = crc32(repr(list(_user_code([choice]))).encode())
+    return f"{sys.version_info.minor}:{checksum:x}"
+
+
+def is_other_origin(before: str, now: str) -> bool:
+    """Whether two results of `origin_of` differ. Functions of two Python versions cannot be compared."""
     has_field = "any:" in (before[:4], now[:4])
     return before != now if has_field else is_other_code(before, now)
 

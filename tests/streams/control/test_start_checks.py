@@ -577,3 +577,41 @@ def test_a_definition_of_an_earlier_release_says_nothing_about_event_time():
     stores = {x: msgspec.structs.replace(one, times={}) for x, one in definition.stores.items()}
     earlier = msgspec.structs.replace(definition, stores=stores)
     assert not doubts(readings("sent"), replace(inventory, definitions=(earlier,)))
+
+
+def keyed_source(source):
+    app = fl.App("app")
+    topic = app.source("readings", source)
+    topic.count(name="total")
+    topic.by(lambda _: "all", key=str, name="all").count(name="regrouped")
+    return app.topology()
+
+
+def files_keyed_by(key):
+    return fl.io.files("*.csv", value=dict, key=key)
+
+
+def webhook_keyed_by(key):
+    return fl.io.webhook("/hook", value=dict, key=key)
+
+
+KEY_FUNCTIONS = (
+    None,
+    lambda one: one["shop"],
+    lambda one: one["shop"].lower(),
+    itemgetter("till"),
+    itemgetter("town"),
+)
+
+
+@pytest.mark.parametrize(
+    ("source", "keys"),
+    [(files_keyed_by, ("shop", "item", *KEY_FUNCTIONS)), (webhook_keyed_by, KEY_FUNCTIONS)],
+)
+def test_a_change_of_a_sources_key_is_a_warning_for_the_tables_with_that_key(source, keys):
+    for before, now in product(keys, repeat=2):
+        inventory, topology = after_running(keyed_source(source(before))), keyed_source(source(now))
+        assert not problems(topology, inventory)
+        found = [one.partition(" have ")[0] for one in doubts(topology, inventory)]
+        warning = "the key= of source readings has changed: its topic and total"
+        assert found == ([] if before is now else [warning])
