@@ -80,7 +80,7 @@ _SWITCH_OPTIONS = (
         "--accept-stale-rows",
         "accepts_stale_rows",
         is_flag=True,
-        help="Switch even if a sink's target keeps windows of the old size, or keys of the old kind.",
+        help="Switch even if a sink's target keeps windows of the old size or code, or keys of the old kind.",
     ),
 )
 _keep_option = click.option(

@@ -455,7 +455,7 @@ class TopologyTestDriver:
             accept_failures: switch although old records newly fail.
             accept_missing_input: switch although input is missing or compacted.
             accept_pending: switch although a timer or a session exists in only one version.
-            accept_stale_rows: switch although a sink would keep windows or keys of the old kind.
+            accept_stale_rows: switch although a sink would keep earlier windows, or keys of the old kind.
 
         Raises:
             ConfigError: it has another name, or an argument does not apply.

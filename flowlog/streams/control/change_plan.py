@@ -277,7 +277,7 @@ def _other_costs(
         yield from (
             f"{name} makes its calls again" for name in repeated_calls(topology, route.kept)
         )
-        yield from correction_gaps(topology, live)
+        yield from correction_gaps(topology, live, route.kept)
     elif route.way == "reset":
         yield "all steps are called again, and write their results again"
     if letters:

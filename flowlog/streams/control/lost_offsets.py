@@ -170,8 +170,8 @@ def warn_of_repeated_results(admin: Admin, topology: Topology, inventory: Invent
     if filled & inputs and filled & outputs and not admin.members(topology.app):
         log.warning(
             "%s has no offsets and reads %s from the start, but %s has records already. If the app"
-            " wrote them, its offsets have expired or were reset, and it writes them again. To skip"
-            " old input, stop it and run: %s%s",
+            " wrote them, it writes them again, as it should after flowlog app reset. If instead its"
+            " offsets have expired, you can skip old input: stop the app, and run: %s%s",
             topology.app,
             min(filled & inputs),
             min(filled & outputs),

@@ -60,7 +60,7 @@ from .rebuild_plan import (
     RebuildPlan,
     plan_rebuild,
 )
-from .resync import refuse_stale_rows, wait_for_resyncs
+from .resync import refuse_stale_rows, refuse_stale_windows, wait_for_resyncs
 from .returned_sinks import returned_sinks
 from .switch import VersionSwitch
 
@@ -131,6 +131,8 @@ class Rebuild:
         plan = plan_rebuild(topology, facts, self.options)
         if not self.options.accepts_stale_rows:
             refuse_stale_rows(admin, topology, inventory)
+            if self.options.kind == "rebuild":
+                refuse_stale_windows(admin, topology, inventory, plan.kept)
             for problem in returned_sinks(admin, topology, inventory):
                 raise problem
         return plan

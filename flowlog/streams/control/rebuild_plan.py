@@ -346,7 +346,9 @@ def _notes(
     for change in compare(facts.inventory.definition, define(topology, {})):
         if change.store in kept:
             yield f"{change.store} has changed, and keeps its rows: the change applies to new records"
-    yield from correction_gaps(topology, facts.inventory)
+        if change.kind == "time":
+            yield f"the ts= of {change.detail} has changed: the switch fails if {change.store} gets other times. Reset the app in that case"
+    yield from correction_gaps(topology, facts.inventory, kept)
     if previous and previous.until_ms and previous.version != version:
         yield f"version {previous.version} is deleted first, so no rollback can go back to it"
 

@@ -6,7 +6,7 @@ to the last, and no worker starts meanwhile. Nor does another reset; see `reset_
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
@@ -252,14 +252,18 @@ def erasure_warning(facts: ResetFacts) -> str:
     )
 
 
-def connector_notes(plan: ResetPlan, topics: Iterable[str]) -> Iterator[str]:
+def connector_notes(plan: ResetPlan, topics: Collection[str]) -> Iterator[str]:
     """What a reset means for sources and sinks. Without the code, their topics give them away."""
     app, topology = plan.app, plan.topology
+    for name in (one.name for one in plan.cleared if one.has_windows):
+        yield f"warning: windows that are past their retention are not deleted from sink {name}. If the app no longer computes some of them, as after a change of ts=, run flowlog sink resync APP {name} afterwards"
     if topology is None:
         prefix = f"{name_and_version(app)[0]}-"
         if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
             yield "sources keep their positions; sinks of steps and tables get all results again, except those of an aggregate's events"
-            yield "warning: afterwards run flowlog sink resync APP NAME for each of these sinks that the plan does not clear, or it keeps its old rows too"
+        sinks = {one for one in topics if one.startswith(prefix) and one.endswith("-sink")}
+        if sinks.difference(one.topic for one in plan.cleared):
+            yield "warning: a sink that the plan does not clear keeps its old rows too. Afterwards run flowlog sink resync APP NAME for each such sink, with the app's file and the sink's name"
         return
     for one in topology.connectors:
         if one.kind == "source":

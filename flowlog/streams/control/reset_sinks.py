@@ -37,6 +37,11 @@ class ClearedSink:
     changelog: str
     layout: RowLayout
 
+    @property
+    def has_windows(self) -> bool:
+        """Then the target may have rows that have expired from the changelog."""
+        return self.layout in ("grid", "sliding", "session")
+
 
 def sinks_to_clear(
     inventory: Inventory, definitions: Sequence[Definition], topology: Topology | None

@@ -10,7 +10,7 @@ has workers. The tasks do the writing, so that a row never overtakes a newer upd
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,9 +21,9 @@ from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.positions import ResyncStep, TaskPosition
 from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.definition import Definition, StoreDefinition, define
+from flowlog.streams.topology.definition import Definition, StoreDefinition, compare, define
 from flowlog.streams.topology.names import changelog_topic, resync_topic
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.nodes.folds import CLOSES_AFTER
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.state_forms import window_of_form
@@ -129,7 +129,7 @@ def plan_corrections(topology: Topology, earlier: Inventory) -> list[Resync]:
     return resyncs
 
 
-def correction_gaps(topology: Topology, earlier: Inventory) -> Iterator[str]:
+def correction_gaps(topology: Topology, earlier: Inventory, kept: Collection[str]) -> Iterator[str]:
     """What `plan_corrections` cannot correct. A command shows it before the switch."""
     now = define(topology, {})
     for _, node in topology.tables():
@@ -140,6 +140,8 @@ def correction_gaps(topology: Topology, earlier: Inventory) -> Iterator[str]:
             yield f"{node.name} has another kind of keys, so its old rows are not deleted from {topics}"
         elif table.has_other_windows:
             yield f"windows that are past the retention of {node.name} keep their old size in {topics}"
+        elif (node.window or node.window_of_rows) and node.name not in kept:
+            yield f"windows that are past the retention of {node.name} keep their old values in {topics}; with a longer retention=, more of them are corrected"
 
 
 def refuse_stale_rows(admin: Admin, topology: Topology, earlier: Inventory) -> None:
@@ -161,6 +163,36 @@ def refuse_stale_rows(admin: Admin, topology: Topology, earlier: Inventory) -> N
             code="CANNOT_REBUILD",
             hint="give the sink a new name= and an empty target; or pass --accept-stale-rows",
         )
+
+
+def refuse_stale_windows(
+    admin: Admin, topology: Topology, earlier: Inventory, kept: Collection[str]
+) -> None:
+    """Raises StateError, CANNOT_REBUILD, if a sink's target would mix the windows of old and new code."""
+    changes = compare(earlier.definition, define(topology, {}))
+    changed = {one.store for one in changes if one.kind != "output"}.difference(kept)
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        node, topic = sink.table, sink.topic.name
+        if (
+            node
+            and (node.window or node.window_of_rows)
+            and node.name in earlier.tables
+            and topic in output_topics(node)
+            and _depends_on(node, changed)
+            and _has_expired_rows(admin, topic, node, earlier)
+        ):
+            raise StateError(
+                f"the target of sink {sink.name} may have windows that are past the retention of"
+                f" {node.name}, and these would keep the values of the earlier code",
+                code="CANNOT_REBUILD",
+                hint="to correct them, raise the window's retention= in the new version, or reset"
+                " the app. Pass --accept-stale-rows if windows beyond the retention may stay as they are",
+            )
+
+
+def _depends_on(node: Node, stores: Collection[str]) -> bool:
+    is_one = isinstance(node, StoreNode) and node.name in stores
+    return is_one or any(_depends_on(one, stores) for one in node.parents)
 
 
 def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Inventory) -> bool:

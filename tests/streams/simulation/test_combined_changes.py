@@ -1,7 +1,7 @@
 """Switches, migrations and erasures together with sinks, sources, old code and `at_least_once`."""
 
 from contextlib import closing
-from dataclasses import make_dataclass
+from dataclasses import make_dataclass, replace
 
 import pytest
 
@@ -10,6 +10,7 @@ from flowlog.streams.control import previous_version
 from flowlog.streams.control.forget import survey_forget
 from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.reset import connector_notes, plan_reset, survey_reset
 from flowlog.streams.runtime.connectors import sinking
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.io.test_repair import Database, OwnSink, Site
@@ -87,6 +88,57 @@ def test_other_windows_are_refused_once_the_target_has_expired_ones(tmp_path):
         with refused("CANNOT_REBUILD", "windows of the old size"):
             till.plan(2)
         till.plan(2, accepts_stale_rows=True)
+
+
+@pytest.mark.parametrize("is_upstream", [False, True])
+def test_changed_code_is_refused_if_the_target_would_keep_expired_windows(tmp_path, is_upstream):
+    retention = {1: "10m", 2: "10m", 3: "1h"}
+
+    def more(app, orders):
+        def old(total: int, _) -> int:
+            return total + 1
+
+        def new(total: int, _) -> int:
+            return total + 2
+
+        def old_step(_, seen: fl.State[int]) -> int:
+            return 1
+
+        def new_step(_, seen: fl.State[int]) -> int:
+            return 2
+
+        window = fl.tumbling("1m", retention=retention[app.version])
+        fold = old if app.version == 1 else new
+        if is_upstream:
+            step = app.stream(orders, name="step")(old_step if app.version == 1 else new_step)
+            busy = step.count(name="busy", window=window)
+        else:
+            busy = app.table(orders, name="busy", window=window)(fold)
+        busy.to(Database(tmp_path).sink)
+
+    with Till(more=more) as till:
+        till.sell(3, 63)
+        assert any("retention of busy keep their old values" in x for x in till.plan(2).notes)
+        till.sell(900)
+        with refused("CANNOT_REBUILD", "would keep the values of the earlier code"):
+            till.plan(2)
+        till.plan(2, accepts_stale_rows=True)
+        till.plan(3)
+
+
+@pytest.mark.parametrize("has_code", [False, True])
+@pytest.mark.parametrize("window", [None, fl.tumbling("1m")])
+def test_a_reset_warns_of_the_expired_windows_in_a_sink(tmp_path, window, has_code):
+    def more(app, orders):
+        orders.count(name="busy", window=window).to(Database(tmp_path).sink, name="copy")
+
+    with Till(more=more) as till:
+        till.sell(3)
+        topology, admin = till.version(1).topology(), till.simulation.admin
+        facts = survey_reset(admin, topology.app, topology if has_code else None)
+        notes = connector_notes(plan_reset(replace(facts, members=())), admin.partition_counts())
+        advised = [one.partition("flowlog ")[2] for one in notes if one.startswith("warning")]
+        assert advised == (["sink resync APP copy afterwards"] if window else [])
 
 
 def test_a_rebuild_refuses_events_that_it_would_misread():
