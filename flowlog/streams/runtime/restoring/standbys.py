@@ -214,14 +214,14 @@ class Standbys:
             TaskId(self._topology.sub_topology_of(topic).number, partition)
             for topic, partition in parts
         }
-        new = self._openable(tasks)  # First, because a task may start during this request.
-        wanted = {
-            (node.name, task.partition): node
-            for task in sorted(tasks)
-            if not self._is_running(task)
-            for node in self._topology.sub_topologies[task.sub_topology].stores
-        }
-        with self._lock:
+        new = self._openable(tasks)
+        with self._lock:  # A task that starts from now on waits in `take`, and gets its standby.
+            wanted = {
+                (node.name, task.partition): node
+                for task in sorted(tasks)
+                if not self._is_running(task)
+                for node in self._topology.sub_topologies[task.sub_topology].stores
+            }
             before = set(self._by_changelog)
             for key in [key for key in self._standbys if key not in wanted]:
                 self._standbys.pop(key).store.close()

@@ -90,6 +90,7 @@ class TaskSet:
         self._placement_check = PlacementCheck(around.topology, around.partition_counts)
         self._open_store = open_store
         self._restorer = restorer
+        self._starting: TaskId | None = None
         self._restoring: dict[TaskId, _Restoring] = {}
         self._suspended: dict[TaskId, Task] = {}
         self._incomplete: set[TopicPart] = set()
@@ -100,8 +101,13 @@ class TaskSet:
         return [restoring.job for restoring in list(self._restoring.values())]
 
     def has(self, task_id: TaskId) -> bool:
-        """Whether a task is on this worker: running, restoring or suspended."""
-        return task_id in self.running or task_id in self._restoring or task_id in self._suspended
+        """Whether a task is on this worker: starting, restoring, running or suspended.
+
+        The standby thread calls this, so the stages are checked in the order in which a task has them.
+        """
+        return task_id == self._starting or any(
+            task_id in stage for stage in (self._restoring, self.running, self._suspended)
+        )
 
     def partitions(self) -> list[TopicPart]:
         """The partitions of all running and restoring tasks."""
@@ -160,10 +166,12 @@ class TaskSet:
         try:
             for task_id, parts in by_task.items():
                 if task_id not in self.running and task_id not in self._restoring:
+                    self._starting = task_id  # From here on no standby may open its stores.
                     job = self._start(task_id, parts)
                     if job is not None:
                         jobs.append(job)
         finally:
+            self._starting = None
             if jobs:  # even if a later task failed to start: `drop` waits for these jobs
                 self._restorer.submit(jobs)
 
