@@ -170,7 +170,8 @@ def refuse_stale_windows(
 ) -> None:
     """Raises StateError, CANNOT_REBUILD, if a sink's target would mix the windows of old and new code."""
     changes = compare(earlier.definition, define(topology, {}))
-    changed = {one.store for one in changes if one.kind != "output"}.difference(kept)
+    names = {one.store for one in changes if one.kind != "output"}.difference(kept)
+    changed = {node for _, node in topology.stores() if node.name in names}
     for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
         node, topic = sink.table, sink.topic.name
         if (
@@ -190,9 +191,8 @@ def refuse_stale_windows(
             )
 
 
-def _depends_on(node: Node, stores: Collection[str]) -> bool:
-    is_one = isinstance(node, StoreNode) and node.name in stores
-    return is_one or any(_depends_on(one, stores) for one in node.parents)
+def _depends_on(node: Node, stores: Collection[Node]) -> bool:
+    return node in stores or any(_depends_on(one, stores) for one in node.parents)
 
 
 def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Inventory) -> bool:
