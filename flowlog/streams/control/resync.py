@@ -147,11 +147,8 @@ def correction_gaps(topology: Topology, earlier: Inventory, kept: Collection[str
 def refuse_stale_rows(admin: Admin, topology: Topology, earlier: Inventory) -> None:
     """Raises StateError, CANNOT_REBUILD, if a sink's target would mix two kinds of keys or windows."""
     now = define(topology, {})
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
-        node, topic = sink.table, sink.topic.name
-        if not node or node.name not in earlier.tables or topic not in output_topics(node):
-            continue
-        table = _earlier_table(node, now, earlier)
+    for sink, node in _sinks_of_live_tables(topology, earlier):
+        topic, table = sink.topic.name, _earlier_table(node, now, earlier)
         if table is None and any(admin.end_offsets(admin.partitions([topic])).values()):
             rows = "the rows with the old kind of keys"
         elif table and table.has_other_windows and _has_expired_rows(admin, topic, node, earlier):
@@ -172,15 +169,11 @@ def refuse_stale_windows(
     changes = compare(earlier.definition, define(topology, {}))
     names = {one.store for one in changes if one.kind != "output"}.difference(kept)
     changed = {node for _, node in topology.stores() if node.name in names}
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
-        node, topic = sink.table, sink.topic.name
+    for sink, node in _sinks_of_live_tables(topology, earlier):
         if (
-            node
-            and (node.window or node.window_of_rows)
-            and node.name in earlier.tables
-            and topic in output_topics(node)
+            (node.window or node.window_of_rows)
             and _depends_on(node, changed)
-            and _has_expired_rows(admin, topic, node, earlier)
+            and _has_expired_rows(admin, sink.topic.name, node, earlier)
         ):
             raise StateError(
                 f"the target of sink {sink.name} may have windows that are past the retention of"
@@ -189,6 +182,16 @@ def refuse_stale_windows(
                 hint="to correct them, raise the window's retention= in the new version, or reset"
                 " the app. Pass --accept-stale-rows if windows beyond the retention may stay as they are",
             )
+
+
+def _sinks_of_live_tables(
+    topology: Topology, earlier: Inventory
+) -> Iterator[tuple[DeclaredSink, StoreNode]]:
+    """Each sink that gets the rows of a table which the earlier version has too, with that table."""
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        node = sink.table
+        if node and node.name in earlier.tables and sink.topic.name in output_topics(node):
+            yield sink, node
 
 
 def _depends_on(node: Node, stores: Collection[Node]) -> bool:
