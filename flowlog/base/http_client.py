@@ -1,4 +1,8 @@
-"""The HTTP client. It uses no proxy, repeats no request, and follows no redirect."""
+"""The HTTP client. It uses no proxy, repeats no request, and follows no redirect.
+
+It is built on `http.client`, because urllib3 would add a package to the base install, and the
+client of workers' ports must know the server's address before it decides to send the token.
+"""
 
 from __future__ import annotations
 

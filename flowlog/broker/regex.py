@@ -3,6 +3,10 @@
 Matching runs on the event loop, so its cost is bounded in steps: one character against one
 instruction, which is RE2's worst case, about 10 ns.
 Apache Kafka uses RE2/J, whose errors are worded here.
+
+Python's `re` backtracks, so one client could stall the broker. RE2's memory limit applies only
+after parsing, which can take seconds, so a pattern's size is limited first. Charging measured time
+instead of steps would put a clock into the pure group machine.
 """
 
 from __future__ import annotations

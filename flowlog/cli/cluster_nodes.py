@@ -1,6 +1,9 @@
 """`flowlog cluster add-node` and `renew-certificates`, for the files of `flowlog init --secure`.
 
 Neither command connects to the cluster.
+
+A new node's rights come with the name in its certificate, so running nodes need no change. ACLs
+would not do: they are in the metadata, which the others may need the new node's vote to load.
 """
 
 from __future__ import annotations

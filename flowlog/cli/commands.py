@@ -2,6 +2,9 @@
 
 `flowlog --help` must be fast, so a group knows its commands by name, module and one line of
 help; the module, and what it imports, is loaded for the command that runs.
+
+click is used directly, because uvicorn needs it anyway. typer would bring more packages, and
+argparse lacks lazy groups, shell completion and environment variables.
 """
 
 from __future__ import annotations

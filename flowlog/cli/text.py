@@ -70,7 +70,11 @@ def to_json(document: object, *, indented: bool = False) -> str:
 
 
 def _indented_json(document: object) -> str:
-    """Use orjson unless it would refuse or change a value; see docs/decisions/0018-json.md."""
+    """Use orjson, which is faster, unless it would refuse or change a value.
+
+    Output with one object a line always uses `json`: that format is stable, and has a space after
+    `:` and `,`, which orjson cannot write.
+    """
     import orjson  # not at the top: `flowlog broker` does not need it
 
     with suppress(orjson.JSONEncodeError):  # an integer beyond 64 bits, a lone surrogate

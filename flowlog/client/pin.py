@@ -1,4 +1,8 @@
-"""`ClusterPin`: keeps several clients on one cluster, wherever an address comes to lead."""
+"""`ClusterPin`: keeps several clients on one cluster, wherever an address comes to lead.
+
+Each new connection asks for the cluster's id before its first request. Checking only the metadata
+would still let a fetch or a commit reach another cluster.
+"""
 
 from __future__ import annotations
 

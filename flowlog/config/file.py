@@ -3,6 +3,9 @@
 The file has one table for each part of flowlog, such as `[client]`. A profile overrides single
 keys of them, in tables such as `[profile.prod.client]`. A table's values are read only when it is
 asked for, so a command does not need the variables that only the broker's table names.
+
+No current profile is stored, as it is by kubectl: a forgotten one would send commands to
+production.
 """
 
 from __future__ import annotations

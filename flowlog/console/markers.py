@@ -1,7 +1,11 @@
 """Counts the records in ranges of offsets, without transaction markers, on any Kafka cluster.
 
 The leader tells whether a partition has transactional producers. Only then are its batches fetched,
-within a budget, and only their headers are looked at. See docs/decisions/0148-rates-without-markers.md.
+within a budget, and only their headers are looked at.
+
+Markers distort a rate most where transactions are small, and those ranges are the cheapest to
+fetch. An offset that is not checked counts as a record, so the rate is then an upper bound.
+Producers' sequence numbers would not do: since KIP-890, they begin again with each transaction.
 """
 
 from __future__ import annotations

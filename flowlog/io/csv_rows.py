@@ -1,6 +1,9 @@
 """From the cells of a CSV file to JSON objects, a column at a time.
 
 Most cells are spelled as JSON spells them, and are copied. `TextReader` reads each different one of the rest.
+
+The typed readers of Arrow and DuckDB are not used. They are extras, so a file would load
+differently without them, and they read `9.50` as a float, which loses its digits.
 """
 
 from __future__ import annotations

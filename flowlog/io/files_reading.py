@@ -2,6 +2,9 @@
 
 To go on in a file, the rows that were read are read again and compared with the digest. So the rest of a
 file may grow or be corrected, and any change to what was read is noticed.
+
+One rule then serves CSV in any encoding, gzip and Parquet. A byte offset would resume at once, but
+would notice nothing. Names, inodes and times do not identify a file, because tools reuse them.
 """
 
 from __future__ import annotations

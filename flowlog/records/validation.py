@@ -4,8 +4,8 @@ With the native codec, `passes_natively` checks every record. `check_records` do
 it names the records that fail, and takes batches that are too large to expand at once.
 
 Without the codec, the records of a large batch are stored as opaque bytes, because scanning them costs
-more than all other work (docs/decisions, 0060). The record count is checked against the size, and the
-first record of an uncompressed batch is parsed: a broken encoder gets the first record wrong too.
+more than all other work (docs/decisions, 0094). The record count is checked against the size, and
+the first record of an uncompressed batch is parsed: a broken encoder gets that record wrong too.
 Batches with few records are checked in full, as are all of topics that need it (compaction, their own
 codec, a limit on old timestamps). The fetch path checks a batch that a consumer is stuck on.
 

@@ -1,4 +1,8 @@
-"""From a Python annotation to its `DataType`."""
+"""From a Python annotation to its `DataType`.
+
+`msgspec.inspect` is not used. It sees a pydantic model as opaque, refuses a union of dataclasses,
+and sorts the values of a `Literal`, which would change registered Avro enums.
+"""
 
 from __future__ import annotations
 

@@ -222,6 +222,9 @@ def quantile_functions() -> dict[str, Any]:
 
     A bin's number is ceil(log(value) / log(factor)), moved up so that all numbers of positive values
     are above 0; a negative value has the negative number of its opposite. So bins sort as values do.
+
+    Counts add up, so the same records give the same state in any order, and a value can be
+    subtracted. A t-digest depends on the order, so a replay would give other numbers.
     """
     from ddsketch.mapping import LogarithmicMapping
 

@@ -5,6 +5,8 @@ Both are plain data, and neither depends on the order of records or merges.
 A distinct count is a HyperLogLog of 4,096 registers. The low 12 bits of a value's hash choose a
 register, which keeps the highest rank (leading zeros plus one) of the other 52. The registers and
 the hash are stored formats, so they are defined here; the package `datasketch` estimates the count.
+
+That package is pure Python, so unlike Apache's `datasketches` it runs on every version of Python.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The first name is the API or data message in kio's spelling (`list_offsets`,
 `consumer_protocol_subscription`), the second one of its classes. Nothing is built or imported
 before a class is first touched. Where request and response use one name for different structs
 (Vote's `TopicData`), say which: `messages.vote.request.TopicData`.
+
+A class has the fields of all versions, because newer versions drop fields that older clients still
+send. With kio's class for each version, a handler would have to know them all.
 """
 
 from __future__ import annotations

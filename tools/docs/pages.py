@@ -1,4 +1,9 @@
-"""The generated pages."""
+"""The generated pages.
+
+They are committed as plain Markdown, so that they can be read in a checkout, and so that a change
+of the public surface shows in a diff. A plugin such as mkdocstrings renders only on a site, and
+knows neither settings nor error codes.
+"""
 
 from __future__ import annotations
 

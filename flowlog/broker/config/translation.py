@@ -1,7 +1,12 @@
 """From settings as users write them, for flowlog or Apache Kafka, to those that the broker runs with.
 
 `listener_translation` has the rules for listeners and the quorum.
-Translating twice changes nothing more. See docs/decisions/0047-kafkas-settings.md.
+Translating twice changes nothing more.
+
+Each of Kafka's settings is applied, ignored with a log line, or refused because it asks for a
+protection that flowlog lacks. Any other name is an error: ignoring it, as Kafka does, would hide a
+misspelled retention. The `server.properties` that Kafka ships must start, but must not open a
+broker without logins to the network.
 """
 
 from __future__ import annotations

@@ -2,7 +2,9 @@
 
 A broker with a store registers a feature that is never finalized, and the id of the cluster's store
 is a setting for all brokers. Apache Kafka and earlier releases keep both without acting on them.
-See docs/decisions/0175-tiering-in-mixed-clusters.md.
+Earlier releases would refuse a finalized feature that they do not know. The id is compared, and not
+the URL, because one path can be a different folder on each machine.
+See docs/decisions/0170-tiered-storage.md.
 """
 
 from __future__ import annotations

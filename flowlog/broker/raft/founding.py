@@ -6,7 +6,7 @@ lowest node id. The first epoch needs the pre-votes of all voters, and nodes ans
 id. So only one id ever gets into an epoch, whichever nodes crash.
 
 An id ends with a checksum of the voter list, and a node takes no id that was drawn for another list:
-nodes with different lists could elect two leaders. See docs/decisions/0144-cluster-ids.md.
+nodes with different lists could elect two leaders. See docs/decisions/0019-forming-a-cluster.md.
 """
 
 from __future__ import annotations

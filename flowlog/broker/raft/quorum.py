@@ -2,6 +2,9 @@
 
 `RaftMachine` decides. This module persists its state before sending its messages, and applies
 committed records, on leaders and followers alike. All of it runs on one event loop.
+
+State is written on the event loop, so that nothing can leave the node before it. A node does not
+exit when a sync hangs, because that would end all brokers that share the storage.
 """
 
 from __future__ import annotations

@@ -73,7 +73,11 @@ class StoredUsers(Protocol):
 
 
 class ScramUsers:
-    """The users of one mechanism."""
+    """The users of one mechanism.
+
+    Clients take a refusal as final, so a node whose metadata is not current must not refuse a user
+    that it has not heard of yet.
+    """
 
     def __init__(
         self,

@@ -3,6 +3,9 @@
 A sample is the first offset that was appended in a span of time. Spans are aligned powers of two
 in milliseconds, so that they nest: `TICK_BITS` for new samples, and up to 1/16 of their age for old
 ones. An offset gets the time of the sample before it, which is early by less than one span.
+
+Lag in seconds needs these, because a record's timestamp belongs to its producer. Samples leave the
+`.log` files as Kafka has them, and cost one comparison for each write.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Copies one local segment to the store, and describes it as an entry."""
+"""Copies one local segment to the store, and describes it as an entry.
+
+One request takes a whole segment. The parts of a failed upload in parts would cost money, and no
+listing of objects shows them. The checksum is CRC-32C, because MD5 and SHA-256 take many times as
+long, and with some kinds of encryption the ETag is no checksum of the content.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
 """A consumer that ends the process if librdkafka deadlocks, so that a supervisor restarts it.
 
 librdkafka's threads can deadlock when brokers die one after the other. Polls then return nothing, and
-other calls never return. Such a consumer cannot be closed either. See docs/decisions/0048-stuck-clients.md.
+other calls never return. Such a consumer cannot be closed either.
+
+confluent-kafka holds the GIL in some of these calls, so the worker cannot replace the consumer.
+`SIGALRM` is no way out: it belongs to the app, and does not end a container's first process.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The data files that a commit adds and removes. Rows are replaced by rewriting their files."""
+"""The data files that a commit adds and removes. Rows are replaced by rewriting their files.
+
+pyiceberg writes no delete files, and its `upsert` deletes nothing.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 The slot says nothing of a restore, or of a change in the catalog. A catalog row's `xmin` shows a
 change even if it has been reverted since. `pgoutput.LogComparison` checks the log itself.
+
+A restored copy of the data directory leaves the same signs as a crash, so stopping whenever the
+slot is behind would cost a new snapshot for each crash. A heartbeat table would need the right to
+write.
 """
 
 from __future__ import annotations

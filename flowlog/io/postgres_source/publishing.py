@@ -4,6 +4,9 @@ PostgreSQL accepts any combination of identity and publications, and then refuse
 DELETE if a publication leaves out a column of the identity. A row filter may only use columns of
 the identity, so the source never narrows one.
 
+Without `FULL`, an update leaves out large values. The source does not look such a value up, because
+it may be newer than the change: the record could be a row that never existed.
+
 Source: PostgreSQL's manual, "CREATE PUBLICATION".
 """
 

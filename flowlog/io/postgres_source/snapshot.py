@@ -3,6 +3,9 @@
 PostgreSQL's snapshot ends with its connection. So each attempt copies the next range of keys under a
 snapshot of its own. The slot is older than all of them, and a change from it counts only if the
 snapshot of its key's range does not see its transaction.
+
+Starting over after a kill would repeat rows, and watermarks would need writes to the user's
+database.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """flowlog's schema registry: `routes` serves a `Store`, which keeps a `State` in a topic.
 
 `decisions` says what each request writes. Any number of servers may share the topic:
-docs/decisions/0078-registry-writers-fence-each-other.md.
+docs/decisions/0069-console-is-a-client.md.
 """

@@ -2,6 +2,9 @@
 
 A query of topics and tables is never translated. The locked session checks the translation like
 any other statement.
+
+DuckDB's own `pg_catalog` lacks tables that psql reads, and would list only the topics that are
+open. Fixed answers would not last, because clients change their queries with each version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Ends the feed of a table or a ranking whose program does not fit the app any more, or not yet."""
+"""Ends the feed of a table or a ranking whose program does not fit the app any more, or not yet.
+
+A table's feed reads the definition log, because compaction could remove a mark in the changelog.
+"""
 
 from __future__ import annotations
 

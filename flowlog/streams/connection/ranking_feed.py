@@ -1,4 +1,8 @@
-"""Follows a ranking by reading it again and again; see docs/decisions/0151-rankings.md."""
+"""Follows a ranking by reading it again and again.
+
+Following the changelog would read every change of the table to report a few, and would still need a
+query whenever a leading row falls.
+"""
 
 from __future__ import annotations
 

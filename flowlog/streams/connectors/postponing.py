@@ -1,6 +1,9 @@
 """What a sink's writer implements if a row may have to wait for the change of another key.
 
-See docs/decisions/0135-postponed-rows.md.
+The row waits in the target, in the transaction that moves the offset. If its partition waited
+instead, it could hold up the very change that makes room. The two halves of a swap may also be on
+different workers, and must commit together. Deleting the other row would cascade to its children,
+and lose the columns that the sink does not write.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Decides what a dead letter still owes in the next version of its app, or after a reset. Pure.
 
-See docs/decisions/0112-letters-across-versions.md.
+See docs/decisions/0012-rebuilding.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Tells a stream's sink which records of its topic are the old results of erased keys.
 
 Tasks write no such results after an erasure, but the topic keeps the earlier ones.
+
+Trimming the topic would take the results of other keys too, which a restored target needs.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Brokers do not record that, so it compares the keys of these records with the usual partitioners.
 Where that cannot decide, it searches the whole topic for a key that has two partitions.
+
+That search runs only before a backfill, a rebuild or a reset, which read the topic anyway. At the
+first start it would delay every new app whose topic has few keys.
 """
 
 from __future__ import annotations

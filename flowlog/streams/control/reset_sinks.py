@@ -2,6 +2,8 @@
 
 A table's sink gets a delete for each row before the changelog goes. Afterwards nothing would tell which
 rows the app no longer computes.
+
+Output topics get no deletes, because other programs may take each of their records for an event.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Finds the sinks and output topics of tables that come back after the app has run without them.
 
 Such a sink has missed updates and deletes. Only its target knows which rows it has, so the target must
-be written anew. See docs/decisions/0126-returning-sinks.md.
+be written anew. A worker does not empty a target unasked, so it refuses the sink until a resync.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A timer that is due reaches the step as one more record, whose value is a `Fired`. Each clock has its
 own schedule. There a timer's key is its name, a zero byte and the record's key; its note is the
 period in ms, as text.
+
+Timers belong to a key, because a callback for each task would have to scan the store. Wall-clock
+timers wait for the records from before their time, or any downtime would raise false alarms.
 """
 
 from __future__ import annotations

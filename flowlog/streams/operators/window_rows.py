@@ -4,6 +4,8 @@ No window changes after that, so each table of such rows forgets them on its own
 to a join or a group downstream the row was never deleted.
 
 The window's times are at the end of a key, so the whole store is scanned, ten times per retention.
+
+If an expiry were a delete, as with `ttl=`, totals over these rows would count down to zero.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The loop of a worker that is alone, and whose input is written only between its steps.
 
-No record is ever in flight then, so no task waits for one; see docs/decisions/0054-lockstep.md.
+No record is ever in flight then, so no task waits for one; see docs/decisions/0050-ports.md.
 """
 
 from __future__ import annotations

@@ -5,7 +5,9 @@ if its value is the very object that is its default.
 
 If the JSON lacks a field with a default, msgspec omits that field when it writes the dataclass. It
 writes an attrs object in the order in which its fields were read. Classes with slots do neither.
-The bytes stay as they are; see docs/decisions/0181-keys-without-their-defaults.md.
+The bytes stay as they are, because they choose a key's partition and name its row. If all fields
+were written, stored rows would get a second row, and other producers' shorter keys would no longer
+join. Refusing such keys would stop apps whose results are right.
 """
 
 from __future__ import annotations

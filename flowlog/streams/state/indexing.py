@@ -8,7 +8,7 @@ Indexes have a key space of their own, which is written in the same batch as the
     id | "b" | row key                  -> values        or a zero byte, if they cannot be computed
 
 The last kind leads from a row to its entry. So an old entry is removed even if the index's function
-would now give another value for the old row. See docs/decisions/0150-indexes-in-the-store.md.
+would now give another value for the old row. See docs/decisions/0011-queries.md.
 """
 
 from __future__ import annotations

@@ -423,7 +423,8 @@ def _options(memory: StateMemory) -> Any:
 
 def _loading_options(memory: StateMemory) -> Any:
     """Options for bulk loads: rows are appended unsorted, and a RocksDB thread sorts them on flush.
-    Several times faster than a sorted memtable, but slow to read."""
+    Several times faster than a sorted memtable, but slow to read. Ingested files (`SstFileWriter`)
+    are slower too: their keys must be sorted and added one by one, under the interpreter lock."""
     from rocksdict import MemtableFactory
 
     options = _options(memory)

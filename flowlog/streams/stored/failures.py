@@ -4,7 +4,7 @@ Its records have the headers of dead letters. That of a skipped record has only 
 `record`, a digest. While a version is being built, its dead letters go there whole, with `destination`.
 Before a switch, the command adds copies of letters with `switch`: to the new version those that it
 releases afterwards, and to the old version those that are open, for a rollback.
-See docs/decisions/0101-new-failures-stop-a-rebuild.md.
+See docs/decisions/0012-rebuilding.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A target stores one number for each partition, its *position*: an offset of the sink's topic, plus
 `GENERATION_SIZE` for each resync or replay. So a position never goes back, even when the offset does.
-See docs/decisions/0117-sink-positions.md.
+See docs/decisions/0055-connectors.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """An app's definition: what its stored state depends on, and how two definitions differ.
 
 Workers store it in the app's definition log, and each commit has its id. Rationale and alternatives:
-docs/decisions/0053-definition-log.md.
+docs/decisions/0010-changing-a-running-app.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The functions under `@table.migrate`, as a chain from the oldest type of a state to its current one.
 
-A type is recognized by its fields: see docs/decisions/0115-migrations.md.
+A type is recognized by its fields, because the old class is renamed in the same change.
+See docs/decisions/0010-changing-a-running-app.md.
 """
 
 from __future__ import annotations

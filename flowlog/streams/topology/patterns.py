@@ -5,7 +5,9 @@ copy of it, after all other sub-topologies, so topics need not have the same par
 
 The readers of a repartition topic know its writers by number. So that numbers do not move when
 topics come and go, every matching partition keeps its place in a list, which all workers share.
-Rationale and alternatives: docs/decisions/0025-topic-patterns.md.
+When other topics match, the worker starts again: adding tasks to a running worker would touch many
+parts for a rare event. It does not subscribe by expression, because the group would then assign
+partitions that the readers of a repartition topic do not wait for.
 """
 
 from __future__ import annotations

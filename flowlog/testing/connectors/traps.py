@@ -1,4 +1,9 @@
-"""Connectors that freeze their process at a chosen moment. A random one would mostly find them idle."""
+"""Connectors that freeze their process at a chosen moment.
+
+Kills at random times rarely fall between a write and its acknowledgement, and almost never make a
+paused worker write after its successor. The processes are real, because connectors use sockets,
+files and libraries that the simulation cannot replace.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An app keeps the four rules through deploys, commands and faults; see docs/decisions, 0110."""
+"""An app keeps the four rules through deploys, commands and faults; see docs/decisions, 0023."""
 
 import pytest
 

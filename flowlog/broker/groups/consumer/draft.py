@@ -127,6 +127,9 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
 
         An expensive expression over many topics takes several heartbeats. Until it is done its
         members keep their previous topics, as in Kafka, which resolves them in the background.
+
+        Only topics that all those members may describe count. With the rights of one member, the
+        others would be assigned topics that are hidden from them.
         """
         matching = self.group.matching_topics.setdefault(regex, MatchingTopics(regex))
         names = matching.among(self.topics.names(), self._matching_budget)

@@ -3,7 +3,8 @@
 They read up to the log end offset, including uncommitted records. A follower's fetch offset
 confirms that it has all earlier records. A fetch is parked until something is appended, or until
 the high watermark passes the one that it reports. Kafka does the latter only for the metadata log
-(KIP-1166); `docs/decisions/0029-high-watermark-for-followers.md`.
+(KIP-1166). Here a follower reports it too while it has consumers, which would otherwise see a quiet
+partition half a second late. Answering all followers at once costs far more fetches (KAFKA-9731).
 Source: ReplicaManager and Partition in apache/kafka, core.
 """
 

@@ -1,7 +1,10 @@
 """Carries out `flowlog source resync`: a new snapshot, then deletes for the keys that it lacked.
 
 Its progress is among the source's positions, so it commits with the records. A key has vanished if its
-last record lacks the snapshot's mark. See docs/decisions/0131-source-resync.md.
+last record lacks the snapshot's mark.
+
+Deleting all keys first would empty the tables for a while, and a command that wrote the deletes
+itself could overtake a new row.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Replays the dead letters of a sink, between its batches. See docs/decisions/0130-sink-replays.md.
+"""Replays the dead letters of a sink, between its batches; see docs/decisions, 0061.
 
     1. The connector log reserves a new generation for some letters.
     2. One write stores their rows, and moves the target's position to that generation.

@@ -2,6 +2,9 @@
 
 The task thread does nothing for it, and a step shows while its batch is still running. The sampler
 has to wait for the interpreter lock, up to 5 ms. So it misses some of the bursts that are shorter.
+
+Two clock reads around each call would cost more than a small step, and timing one record in many
+would miss a step that is only slow now and then.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """`ctx.id`: a hash of the app, the step, what caused the record, and its number among those of that cause.
 
 Users store these ids as idempotency keys: what is hashed must never change.
+
+A table's update gets a random id. Two updates with one id would lose an effect without an error,
+whereas two ids for one update only repeat it.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Generated code knows nothing of traces. It is given one row at a time, within th
 the functions that it calls are wrapped. A record's span is `process TOPIC`; the calls of its steps
 are children of it. What a table or another operator emits gets a span `emit STEP`. That continues
 the trace of its record, or of the last record of its key since the last commit.
+
+An update does not link to all its records, because their number has no bound.
 """
 
 from __future__ import annotations

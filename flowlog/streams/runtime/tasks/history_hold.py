@@ -1,7 +1,7 @@
 """Stops the time of a task's steps until the task has had all records of the app's histories.
 
 Stream time and marks go on as usual. Only the steps do not see that time, so no record is late and no
-window closes. `HistoryWatch` says when a history has passed; see docs/decisions/0119-history.md.
+window closes. `HistoryWatch` says when a history has passed.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A quiet partition and one whose leader is silent look the same: the client deliv
 the end offset of its last fetch. It may take ten seconds to notice, while producers already write to
 a new leader. So a thread asks the leaders for their end offsets, and the two are compared.
 While records wait in a join, the task thread asks too, so that the answer is there when their wait ends.
+
+A short `socket.timeout.ms` is no alternative: a large fetch on a slow link would never finish.
+Neither are librdkafka's statistics, which pile up while a worker does not poll.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Keeps a worker's transactions small enough to pass through a quota before they time out."""
+"""Keeps a worker's transactions small enough to pass through a quota before they time out.
+
+A transaction can end only between input records, so the input is rationed, and not the send queue.
+A broker does not tell a client its quota, so the first transaction that is too large is redone.
+"""
 
 from __future__ import annotations
 
