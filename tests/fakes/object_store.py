@@ -115,6 +115,9 @@ class SimulatedStore:
     def read_durable(self, path: str) -> bytes | None:
         return self._request("read", path, lambda: self.objects.get(path))
 
+    def check_conditions(self, path: str) -> None:
+        """`replace` keeps them."""
+
     def read_versioned(self, path: str) -> tuple[bytes, str] | None:
         content = self.read_durable(path)
         return None if content is None else (content, sha256(content).hexdigest())

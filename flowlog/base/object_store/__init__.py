@@ -67,6 +67,12 @@ class ObjectStore(Protocol):
         equal versions. After an error, the write may have happened, or may still happen.
         """
 
+    def check_conditions(self, path: str) -> None:
+        """Raise ObjectStoreError if `create` or `replace` would overwrite this file, which exists.
+
+        Its content stays the same.
+        """
+
     def read_versioned(self, path: str) -> tuple[bytes, str] | None:
         """As `read_durable`, with the version for `replace`."""
 

@@ -6,10 +6,12 @@ import io
 import posixpath
 import threading
 from base64 import b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from email.utils import parsedate_to_datetime
-from typing import Any, Final
+from math import inf
+from time import monotonic, sleep
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
 import boto3
@@ -27,16 +29,37 @@ READ_ATTEMPTS: Final = 3
 CONNECTIONS_MAX: Final = 64
 """How many are kept open; each thread needs one."""
 SEND_BYTES: Final = 2**20
+WRITE_ATTEMPTS: Final = 4
+WRITE_PAUSE_S: Final = 1.1
+RECONNECT_S: Final = 5.0
+"""How often missing or expired credentials are looked for."""
 
 _LOST_RACE: Final = ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey")
+_EXPIRED: Final = ("ExpiredToken", "TokenRefreshRequired")
+_NO_CREDENTIALS: Final = (exceptions.NoCredentialsError, exceptions.SSOError)
+_S3_OPERATIONS: Final = ("CopyObject", "DeleteObject", "GetObject", "ListObjectsV2", "PutObject")
 _WRONG_SETTINGS: Final = (
     exceptions.ConfigParseError,
+    exceptions.InvalidConfigError,
     exceptions.InvalidRegionError,
+    exceptions.MissingDependencyException,
     exceptions.ParamValidationError,
     exceptions.PartialCredentialsError,
     exceptions.ProfileNotFound,
 )
 """boto3 raises these before it sends anything. Missing credentials may come later, from a role."""
+
+
+T = TypeVar("T")
+
+
+class _Clients(NamedTuple):
+    client: Any
+    uploader: Any
+
+
+class _NoCredentialsError(ObjectStoreError):
+    """Their source has failed, and may work later."""
 
 
 class BucketStore:
@@ -51,29 +74,63 @@ class BucketStore:
         self._renewing = threading.Lock()
         timeout_s, attempts = (20, 2) if fails_fast else (60, 5)
         retries = {"mode": "standard", "total_max_attempts": attempts}
-        config = Config(
+        self._settings = settings
+        self._config = Config(
             connect_timeout=10,
             read_timeout=timeout_s,
             retries=retries,
             max_pool_connections=CONNECTIONS_MAX,
         )
-        with self._request():  # The default session is not safe for threads.
+        self._connecting = threading.Lock()
+        self._clients: _Clients | None = None
+        self._connected_s = -inf
+        self._needs_credentials = True
+        with suppress(_NoCredentialsError), self._request():  # Each request looks for them again.
+            self._connect()
+
+    @property
+    def _client(self) -> Any:
+        return self._connect().client
+
+    @property
+    def _uploader(self) -> Any:
+        return self._connect().uploader
+
+    def _connect(self) -> _Clients:
+        """A client keeps the credentials that it found first, even if none, or expired ones from a file."""
+        with self._connecting:
+            is_due = self._needs_credentials and monotonic() >= self._connected_s + RECONNECT_S
+            if self._clients is None or is_due:
+                self._connected_s = monotonic()
+                self._clients, self._needs_credentials = self._new_clients(), False
+            return self._clients
+
+    def _new_clients(self) -> _Clients:
+        session = boto3.Session()  # The default session is not safe for threads.
+        if "aws_access_key_id" not in self._settings:
             try:
-                session = boto3.Session()
-                self._client = session.client("s3", config=config, **settings)
-                # A verified upload has its own checksum. SHA-256 would cost more than all the rest.
-                unsigned = config.merge(Config(s3={"payload_signing_enabled": False}))
-                self._uploader = session.client("s3", config=unsigned, **settings)
-            except BotoCoreError:
+                session.get_credentials()
+            except _WRONG_SETTINGS:
                 raise
-            except ValueError:  # Its text repeats the URL, which may hold a password.
-                raise ObjectStoreError(
-                    "the S3 endpoint is not a valid URL", is_lasting=True
+            except Exception as error:
+                raise _NoCredentialsError(
+                    f"{self.name} has no credentials: {_describe(error)}"
                 ) from None
+        # A verified upload has its own checksum. SHA-256 would cost more than all the rest.
+        unsigned = self._config.merge(Config(s3={"payload_signing_enabled": False}))
+        try:
+            return _Clients(
+                session.client("s3", config=self._config, **self._settings),
+                session.client("s3", config=unsigned, **self._settings),
+            )
+        except BotoCoreError:
+            raise
+        except ValueError:  # Its text repeats the URL, which may hold a password.
+            raise ObjectStoreError("the S3 endpoint is not a valid URL", is_lasting=True) from None
 
     def close(self) -> None:
-        self._client.close()
-        self._uploader.close()
+        for client in self._clients or ():
+            client.close()
 
     def upload(self, path: str) -> _ObjectUpload:
         return _ObjectUpload(self, path)
@@ -81,13 +138,13 @@ class BucketStore:
     def put(self, path: str, body: bytes | io.BytesIO, **condition: str) -> bool:
         """Write an object; False if the condition does not hold."""
         with self._request(unless=_LOST_RACE if condition else ()):
-            self._client.put_object(**self._object(path), Body=body, **condition)
+            self._put_object(path, body, **condition)
             return True
         return False
 
     def create(self, path: str, content: bytes) -> bool:
         with self._request(unless=("PreconditionFailed",)):  # After a conflict it may not exist.
-            self._client.put_object(**self._object(path), Body=content, IfNoneMatch="*")
+            self._put_object(path, content, IfNoneMatch="*")
             return True
         return False
 
@@ -110,12 +167,21 @@ class BucketStore:
     def replace(self, path: str, content: bytes, version: str | None) -> str | None:
         condition = {"IfNoneMatch": "*"} if version is None else {"IfMatch": version}
         with self._request(unless=_LOST_RACE):
-            return str(
-                self._client.put_object(**self._object(path), Body=content, **condition)["ETag"]
-            )
+            return self._put_object(path, content, **condition)
         # A request that is repeated after a lost response meets its own object.
         found = self.read_versioned(path)
         return found[1] if found is not None and found[0] == content else None
+
+    def check_conditions(self, path: str) -> None:
+        if (content := self.read_durable(path)) is None:
+            raise ObjectStoreError(f"{self.name}/{path} is missing")
+        for header, value in ("If-Match", f'"{uuid4().hex}"'), ("If-None-Match", "*"):
+            if self.put(path, content, **{header.replace("-", ""): value}):
+                raise ObjectStoreError(
+                    f"{self.name} ignores {header}, so two writers could overwrite each other",
+                    hint="use a server that supports If-None-Match and If-Match on writes",
+                    is_lasting=True,
+                )
 
     def read_versioned(self, path: str) -> tuple[bytes, str] | None:
         content, response = self._get(path)
@@ -123,15 +189,17 @@ class BucketStore:
 
     def read_range(self, path: str, position: int, size_bytes: int) -> bytes:
         wanted = f"bytes={position}-{position + size_bytes - 1}"
-        with self._request(unless=("InvalidRange",)):
+        with self._request(unless=("NoSuchKey",)):
             try:
                 response = self._client.get_object(**self._object(path), Range=wanted)
-            except self._client.exceptions.NoSuchKey:
-                raise FileNotFoundError(path) from None
+            except ClientError as error:
+                if error.response.get("Error", {}).get("Code") == "InvalidRange":
+                    return b""
+                raise
             with closing(response["Body"]) as body:
                 content: bytes = body.read()
                 return content
-        return b""
+        raise FileNotFoundError(path)
 
     def publish(self, path: str, content: bytes) -> None:
         self.check_lock()
@@ -150,7 +218,7 @@ class BucketStore:
                         while chunk := body.read(CHUNK_BYTES):
                             position += len(chunk)
                             yield chunk
-                except BotoCoreError:  # boto3 does not retry within a body.
+                except Exception:  # boto3 does not retry within a body.
                     if (attempts := attempts + 1) < READ_ATTEMPTS:
                         continue
                     raise
@@ -181,7 +249,7 @@ class BucketStore:
 
     def delete(self, path: str, *, durably: bool = False) -> None:
         with self._request(unless=("NoSuchKey",)):
-            self._client.delete_object(**self._object(path))
+            _paced(lambda: self._client.delete_object(**self._object(path)))
 
     def delete_empty_folder(self, path: str) -> None:
         """On S3 a folder goes with its last object."""
@@ -245,21 +313,68 @@ class BucketStore:
     def _object(self, path: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": posixpath.join(self._prefix, path)}
 
+    def _put_object(self, path: str, body: bytes | io.BytesIO, **condition: str) -> str:
+        """Returns the ETag."""
+
+        def send() -> str:
+            if isinstance(body, io.BytesIO):
+                body.seek(0)
+            return str(
+                self._client.put_object(**self._object(path), Body=body, **condition)["ETag"]
+            )
+
+        return _paced(send)
+
     @contextmanager
     def _request(self, *, unless: tuple[str, ...] = ()) -> Iterator[None]:
-        """Map boto3's errors, and ignore some codes. A server's own text may repeat credentials."""
+        """Map every error, and ignore some of S3's codes. A server's own text may repeat credentials.
+
+        boto3 passes on what its sources of credentials raise, such as RuntimeError for expired keys
+        and FileNotFoundError for a token, and what urllib3 raises while a body is read.
+        """
         try:
             yield
+        except ObjectStoreError:
+            raise
         except ClientError as error:
-            code = error.response.get("Error", {}).get("Code", "")
-            if code not in unless:
-                problem = f"{self.name} answers {error.operation_name} with {code}"
+            code, operation = error.response.get("Error", {}).get("Code", ""), error.operation_name
+            if operation not in _S3_OPERATIONS:  # It was sent to STS or SSO.
+                self._needs_credentials = True
                 raise ObjectStoreError(
-                    problem, hint=S3_HINTS.get(code, ""), is_lasting=code in S3_HINTS
+                    f"{self.name} has no credentials: {operation} is answered with {code}"
                 ) from None
-        except BotoCoreError as error:
-            is_lasting = isinstance(error, _WRONG_SETTINGS)
-            raise ObjectStoreError(f"{self.name}: {error}", is_lasting=is_lasting) from None
+            self._needs_credentials |= code in _EXPIRED
+            if code not in unless:
+                raise ObjectStoreError(
+                    f"{self.name} answers {operation} with {code}",
+                    hint=S3_HINTS.get(code, ""),
+                    is_lasting=code in S3_HINTS,
+                ) from None
+        except Exception as error:
+            self._needs_credentials |= isinstance(error, _NO_CREDENTIALS)
+            raise ObjectStoreError(
+                f"{self.name}: {_describe(error)}", is_lasting=isinstance(error, _WRONG_SETTINGS)
+            ) from None
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, BotoCoreError):
+        return str(error)
+    name = type(error).__name__
+    return name if isinstance(error, ValueError) else f"{name}: {error}"  # It may quote a token.
+
+
+def _paced(write: Callable[[], T]) -> T:
+    """Some servers allow one write a second to a key. boto3 repeats it sooner, or not at all."""
+    for _ in range(WRITE_ATTEMPTS - 1):
+        try:
+            return write()
+        except ClientError as error:
+            status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+            if status != 429 and error.response.get("Error", {}).get("Code") != "SlowDown":
+                raise
+        sleep(WRITE_PAUSE_S)
+    return write()
 
 
 class _StreamedBody(io.RawIOBase):
@@ -303,7 +418,6 @@ class _ObjectUpload:
 
     def finish(self) -> None:
         with self._content:
-            self._content.seek(0)
             self._bucket.put(self._path, self._content)
 
     def abandon(self) -> None:

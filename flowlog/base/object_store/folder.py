@@ -89,6 +89,9 @@ class FolderStore:
                 return _version(content)
         return None
 
+    def check_conditions(self, path: str) -> None:
+        """Without hard links or locks, the writes themselves fail."""
+
     def read_versioned(self, path: str) -> tuple[bytes, str] | None:
         content = self.read_durable(path)
         return None if content is None else (content, _version(content))

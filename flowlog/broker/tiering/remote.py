@@ -19,7 +19,7 @@ from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.tiered_topics import recorded_store_id, required_store_id
 from flowlog.broker.storage.log_manager import LogManager
 
-from .ownership import Owner, check_owner
+from .ownership import OWNER, Owner, check_owner
 from .threads import StoreThreads
 
 REQUEST_THREADS: Final = 8
@@ -56,6 +56,7 @@ class Remote:
         self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
         self.owner: Owner | None = None
         """None until the prefix was seen to be this cluster's."""
+        self._keeps_conditions, self._checking = False, asyncio.Lock()
         self.call = StoreThreads(REQUEST_THREADS).run
         """For small requests, which must not queue behind uploads."""
         count = config.integer("remote.log.manager.copier.thread.pool.size")
@@ -83,9 +84,18 @@ class Remote:
         )
         return owner
 
+    async def check_conditions(self) -> None:
+        """After `check_owner`. Only conditional writes keep a former leader from changing a head."""
+        if not self._keeps_conditions:
+            async with self._checking:  # All leaders would write to the one key at once.
+                if not self._keeps_conditions:
+                    await self.call(self.store.check_conditions, OWNER)
+                    self._keeps_conditions = True
+
     async def check_writable(self) -> Owner:
-        """As `check_owner`, but the metadata must also name this store as the cluster's."""
+        """As both checks above, and the metadata must name this store as the cluster's."""
         owner = await self.check_owner()
+        await self.check_conditions()
         if recorded_store_id(self._image, owner.cluster_id) != owner.store_id:
             raise ObjectStoreError(
                 f"the controller has not recorded {self.store.name} as the cluster's store",
