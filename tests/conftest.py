@@ -19,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
+from flowlog.broker.background_tasks import failure_counts
 from flowlog.records import native
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
 
@@ -104,3 +105,11 @@ def _keep_log_level():
     level = logging.root.level
     yield
     logging.root.setLevel(level)
+
+
+@pytest.fixture(autouse=True)
+def task_failures():
+    """A broker goes on after a bug in a background task. A test that plants one clears these."""
+    failure_counts.clear()
+    yield failure_counts
+    assert not failure_counts, "a background task has failed: see task.failed in the log"

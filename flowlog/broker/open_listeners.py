@@ -13,6 +13,7 @@ from anyio.abc import TaskGroup
 
 from flowlog.base.clock import Clock
 from flowlog.broker import descriptors
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import CONTROLLER, PLAINTEXT, ListenerConfig
 from flowlog.broker.config.security_keys import PROTOCOLS
@@ -80,7 +81,7 @@ class OpenListeners:
             self.close()
             raise
         for policy in self._policies.values():
-            tasks.start_soon(policy.run)
+            tasks.start_soon(retrying, policy.run)
 
     def close(self) -> None:
         """Stop accepting connections."""

@@ -26,6 +26,7 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.admin.features import FeatureAdmin
 from flowlog.broker.admin.quotas import QuotaAdmin
 from flowlog.broker.admin.topics import TopicAdmin
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.cluster.joining import find_cluster
 from flowlog.broker.cluster.transactions import ClusterGate
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -203,7 +204,7 @@ class BrokerServer:
         if tiering is not None:
             self._tasks.start_soon(tiering.run)
         if self.config.boolean("log.cleaner.enable"):
-            self._tasks.start_soon(LogCleaner(node, self._clock).run)
+            self._tasks.start_soon(retrying, LogCleaner(node, self._clock).run)
         if self._cluster is not None:
             await self._cluster.wait_serving()
 
@@ -405,7 +406,7 @@ class BrokerServer:
                 case RemoveTopicRecord(topic_id=topic_id):
                     name = image.removed_topics[topic_id]
                     coordinators.topic_removed(name)
-                    self._tasks.start_soon(coordinators.topic_deleted, name, topic_id)
+                    self._tasks.start_soon(retrying, coordinators.topic_deleted, name, topic_id)
 
     async def _stop_serving(self) -> None:
         """Stop listening, finish the requests in progress, then close every connection."""

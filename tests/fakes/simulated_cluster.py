@@ -19,7 +19,7 @@ from unittest.mock import patch
 import anyio.to_thread
 from anyio._backends._asyncio import CancelScope
 
-from flowlog.broker import connection, open_listeners, server
+from flowlog.broker import background_tasks, connection, open_listeners, server
 from flowlog.broker.cluster import active_controller, cluster
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.handlers.common import parked
@@ -140,6 +140,7 @@ def _replacements(world: World) -> Iterator[tuple[object, str, object]]:
         yield kept_in_sets, "__hash__", repeatable_hash
     for module in (active_controller, cluster):
         yield module, "time", SimpleNamespace(monotonic=_now_s)
+    yield background_tasks, "logger", SimpleNamespace(error=_fail_the_world)
     yield parked, "monotonic", _now_s
     yield connection, "perf_counter", _now_s
     yield os, "urandom", world.random.randbytes
@@ -147,6 +148,11 @@ def _replacements(world: World) -> Iterator[tuple[object, str, object]]:
     yield group_commit, "CLOSING_THREADS", 1
     yield reserve, "SIZE_BYTES", 1
     yield open_listeners, "Listener", _Listener
+
+
+def _fail_the_world(*_: object, exc_info: Exception) -> None:
+    """A real broker would try the task again, which could hide the bug."""
+    asyncio.get_running_loop().call_exception_handler({"exception": exc_info})
 
 
 def _now_s() -> float:

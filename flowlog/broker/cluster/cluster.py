@@ -18,6 +18,7 @@ import anyio.to_thread
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE
 from flowlog.broker.controller.brokers import COPIED_EPOCH, BrokerSessions, fence
@@ -100,6 +101,8 @@ class Cluster:
         self.quorum = quorum
         self.controller = controller
         self._has_served = False
+        self._led_epoch = -1
+        """The last epoch in which this node, as the controller, began the brokers' sessions."""
         self.sessions = BrokerSessions(config.integer("broker.session.timeout.ms"))
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
@@ -196,14 +199,14 @@ class Cluster:
         """Be part of the cluster until cancelled."""
         try:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self.membership.run)
+                tasks.start_soon(retrying, self.membership.run)
                 tasks.start_soon(self.fetcher.run)
-                tasks.start_soon(self._held_logs.run)
-                tasks.start_soon(self._isr_keeper.run)
-                tasks.start_soon(self.voter_changes.run)
-                tasks.start_soon(self._monitor_brokers)
+                tasks.start_soon(retrying, self._held_logs.run)
+                tasks.start_soon(retrying, self._isr_keeper.run)
+                tasks.start_soon(retrying, self.voter_changes.run)
+                tasks.start_soon(retrying, self._monitor_brokers)
                 tasks.start_soon(self._stop_on_storage_failure)
-                tasks.start_soon(self._renew_stamp)
+                tasks.start_soon(retrying, self._renew_stamp)
         finally:
             for connection in (self._forwarding, self._heartbeats, self._proposals):
                 connection.close()
@@ -215,16 +218,16 @@ class Cluster:
 
     async def _monitor_brokers(self) -> None:
         """Fence brokers that miss heartbeats, elect and rebalance leaders, and finish moves."""
-        led_epoch, settled_offset, balanced_s = -1, -1, time.monotonic()
+        settled_offset, balanced_s = -1, time.monotonic()
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
             if not self.quorum.is_active:
                 continue
             image, now_ms = self.controller.image, self._clock.monotonic_ms()
             try:
-                is_new = led_epoch != self.quorum.leader_epoch
+                is_new = self._led_epoch != self.quorum.leader_epoch
                 if is_new:
-                    led_epoch = self.quorum.leader_epoch
+                    self._led_epoch = self.quorum.leader_epoch
                     self.sessions.begin(image, now_ms, predecessor=self.quorum.former_leader_id)
                     await self._begin_cluster()
                 if is_new or (quiet := self.sessions.quiet(image, now_ms, QUIET_MS)):

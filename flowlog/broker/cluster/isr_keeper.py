@@ -73,6 +73,9 @@ class IsrKeeper:
         self._paused_until_ms: dict[Key, int] = {}
 
     async def run(self) -> None:
+        for partition in self._partitions:  # An earlier run may have failed with a request open.
+            if partition.replicas is not None:
+                partition.replicas.unanswered()
         while True:
             await anyio.sleep(CHECK_S)
             proposals = {

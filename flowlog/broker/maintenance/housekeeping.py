@@ -14,6 +14,7 @@ from anyio.lowlevel import checkpoint
 
 from flowlog.base.clock import Clock
 from flowlog.base.logs import RARELY
+from flowlog.broker.background_tasks import attempt, retrying
 from flowlog.broker.connection import Connection
 from flowlog.broker.node import Node
 from flowlog.broker.request_memory import RequestMemory
@@ -28,6 +29,8 @@ NOTE_INTERVAL_MS: Final = 1000
 FILES_CHECKED_AT_ONCE: Final = 200
 MEMORY_CHECK_MS: Final = 1000
 DELETED_LOGS_MAX: Final = 200
+
+Duty = Callable[[], Awaitable[None]]
 
 
 class Housekeeping:
@@ -54,33 +57,28 @@ class Housekeeping:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        await self._expiry_ms()
-        await self._keep_reserve()
+        await attempt(self._expiry_ms)
+        await attempt(self._keep_reserve)
         config = self._node.config
-        idle_ms = config.integer("connections.max.idle.ms")
+        duties: list[tuple[int, Duty]] = [
+            (config.integer("log.retention.check.interval.ms"), self._apply_retention),
+            (config.integer("log.flush.offset.checkpoint.interval.ms"), self._checkpoint),
+            (NOTE_INTERVAL_MS, self._note_written),
+            (NOTE_INTERVAL_MS, self._check_files),
+            (FLUSH_CHECK_MS, self._flush_by_time),
+            (FLUSH_CHECK_MS, self._flush_sealed),
+            (FLUSH_CHECK_MS, self._check_stalled_flushes),
+            (MEMORY_CHECK_MS, self._free_request_memory),
+            (MEMORY_CHECK_MS, self._free_deleted_logs),
+            (MEMORY_CHECK_MS, self._notice_disconnects),
+        ]
+        if (idle_ms := config.integer("connections.max.idle.ms")) > 0:
+            duties.append((max(idle_ms // 10, 100), self._close_idle))
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(
-                self._every,
-                config.integer("log.retention.check.interval.ms"),
-                self._apply_retention,
-            )
-            tasks.start_soon(
-                self._every,
-                config.integer("log.flush.offset.checkpoint.interval.ms"),
-                self._checkpoint,
-            )
-            tasks.start_soon(self._every, NOTE_INTERVAL_MS, self._note_written)
-            tasks.start_soon(self._every, NOTE_INTERVAL_MS, self._check_files)
-            tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_by_time)
-            tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_sealed)
-            tasks.start_soon(self._every, FLUSH_CHECK_MS, self._check_stalled_flushes)
-            tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_request_memory)
-            tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_deleted_logs)
-            tasks.start_soon(self._every, MEMORY_CHECK_MS, self._notice_disconnects)
-            if idle_ms > 0:
-                tasks.start_soon(self._every, max(idle_ms // 10, 100), self._close_idle)
+            for interval_ms, duty in duties:
+                tasks.start_soon(retrying, self._every, interval_ms, duty)
 
-    async def _every(self, interval_ms: int, duty: Callable[[], Awaitable[None]]) -> None:
+    async def _every(self, interval_ms: int, duty: Duty) -> None:
         last_logged = ""
         while True:
             await anyio.sleep(interval_ms / 1000)

@@ -15,6 +15,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from flowlog.base.clock import Clock
+from flowlog.broker.background_tasks import changing
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
@@ -124,7 +125,9 @@ class LogCleaner:
         async with aclosing(self._process.clean(job)) as groups:
             async for group in groups:
                 is_stale = chosen.is_truncated or bool(self._node.backups.holds)
-                if not swap_in(log, group, is_stale=is_stale):
+                with changing(log.name):
+                    is_swapped = swap_in(log, group, is_stale=is_stale)
+                if not is_swapped:
                     await self._process.kill()  # Its segments are gone, or a backup reads them.
                     return
                 self._node.backups.note_cleaning(log)

@@ -71,6 +71,7 @@ METRICS: Final = (
     _metric("disk_free_bytes", "Free space on the disk of a data directory.", "dir"),
     _metric("disk_size_bytes", "Size of that disk.", "dir"),
     _metric("log_dirs_offline", "Data directories that have failed."),
+    _metric("task_failures_total", "Unexpected errors of background tasks, which were then tried again. The log has each under task.failed."),
     _metric("set_aside_records", "Records that this broker has set aside, because their partition's leader lacks them. It counts offsets, until they are discarded."),
     _metric("fsync_duration_seconds", "Time to flush a log to the disk."),
     _metric("request_duration_seconds", "Time from handling a request to its response. Includes waits for replicas, records and group members.", "api"),

@@ -16,6 +16,7 @@ from uuid import UUID
 from anyio import to_thread
 
 from flowlog.broker.admin.quotas import QUOTAS
+from flowlog.broker.background_tasks import failure_counts
 from flowlog.broker.controller.last_backup import last_backup_ms
 from flowlog.broker.controller.records import MetadataRecord, PartitionChangeRecord
 from flowlog.broker.durations import Durations
@@ -120,6 +121,7 @@ class Collector:
             "set_aside_records": sum(
                 one.offset_count for one in self._node.directory.aside() if one.is_reported
             ),
+            "task_failures_total": failure_counts.total(),
             "connections": self._server.connection_count,
             "broker_cpu_seconds_total": time.process_time(),
             "last_backup_timestamp_seconds": last_backup_ms(self._image) / 1000,

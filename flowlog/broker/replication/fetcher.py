@@ -29,6 +29,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.base.backoff import Backoff
 from flowlog.base.clock import Clock
 from flowlog.base.logs import RARELY
+from flowlog.broker.background_tasks import attempt, changing, retrying
 from flowlog.broker.peers import PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
@@ -160,7 +161,7 @@ class ReplicaFetcher:
         leaders = {followed.leader for followed in self._partitions.followed.values()}
         for leader in leaders - self._running - {-1}:
             self._running.add(leader)
-            self._tasks.start_soon(self._replicate_from, leader)
+            self._tasks.start_soon(self._keep_replicating, leader)
 
     def stalled(self) -> list[StalledReplica]:
         """The replicas whose fetches have all failed for some seconds."""
@@ -171,43 +172,44 @@ class ReplicaFetcher:
             if one.failure and one.failure[0] <= before_ms
         ]
 
+    async def _keep_replicating(self, leader: int) -> None:
+        try:
+            await retrying(self._replicate_from, leader)
+        finally:
+            self._running.discard(leader)
+
     async def _replicate_from(self, leader: int) -> None:
         """Fetch from one broker for as long as it leads a partition that we follow."""
         is_answered = True
-        try:
-            while led := [
-                one for one in self._partitions.followed.values() if one.leader == leader
-            ]:
-                address = self._address_of(leader)
-                now_ms = self._clock.monotonic_ms()
-                wanted = [one for one in led if one.retry_ms <= now_ms and self._max_bytes(one)]
-                retries_ms = (one.retry_ms - now_ms for one in led if one.retry_ms > now_ms)
-                wait_ms = min((MAX_WAIT_MS if is_answered else 0, *retries_ms))
-                if address is None or not wanted:
-                    self._note_failure(wanted, "it has no address for the inter-broker listener")
-                    await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
+        while led := [one for one in self._partitions.followed.values() if one.leader == leader]:
+            address = self._address_of(leader)
+            now_ms = self._clock.monotonic_ms()
+            wanted = [one for one in led if one.retry_ms <= now_ms and self._max_bytes(one)]
+            retries_ms = (one.retry_ms - now_ms for one in led if one.retry_ms > now_ms)
+            wait_ms = min((MAX_WAIT_MS if is_answered else 0, *retries_ms))
+            if address is None or not wanted:
+                self._note_failure(wanted, "it has no address for the inter-broker listener")
+                await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
+                continue
+            if trimmed := [one for one in wanted if one.has_unsynced_start]:
+                await self._sync_all(trimmed, self._sync_start)
+                continue
+            if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
+                await self._sync_all(unflushed, self._sync_end)
+                continue
+            try:
+                if unsure := [one for one in wanted if one.may_be_forked]:
+                    await self._compare_all(self._peers.at(address), leader, unsure)
                     continue
-                if trimmed := [one for one in wanted if one.has_unsynced_start]:
-                    await self._sync_all(trimmed, self._sync_start)
-                    continue
-                if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
-                    await self._sync_all(unflushed, self._sync_end)
-                    continue
-                try:
-                    if unsure := [one for one in wanted if one.may_be_forked]:
-                        await self._compare_all(self._peers.at(address), leader, unsure)
-                        continue
-                    is_steady = wait_ms == MAX_WAIT_MS and len(wanted) == len(led)
-                    session = self._begin_session(leader, wanted, wait_ms, is_steady=is_steady)
-                    is_answered = await self._fetch(self._peers.at(address), leader, session)
-                except PeerError as error:
-                    self._note_failure(wanted, error)
-                    logger.info(
-                        "replication from broker %d is stalled: %s", leader, error, extra=RARELY
-                    )
-                    await asyncio.sleep(RECONNECT_S)
-        finally:
-            self._running.discard(leader)
+                is_steady = wait_ms == MAX_WAIT_MS and len(wanted) == len(led)
+                session = self._begin_session(leader, wanted, wait_ms, is_steady=is_steady)
+                is_answered = await self._fetch(self._peers.at(address), leader, session)
+            except PeerError as error:
+                self._note_failure(wanted, error)
+                logger.info(
+                    "replication from broker %d is stalled: %s", leader, error, extra=RARELY
+                )
+                await asyncio.sleep(RECONNECT_S)
 
     async def _compare_all(self, peer: Peer, leader: int, unsure: list[Followed]) -> None:
         """Set aside the records that differ from the leader's. Raises PeerError."""
@@ -219,7 +221,8 @@ class ReplicaFetcher:
                 if fork is None:
                     one.may_be_forked = False
                 else:
-                    self._partitions.truncate(one, fork, leader_end=fork, is_fork=True)
+                    with changing(one.log.name):
+                        self._partitions.truncate(one, fork, leader_end=fork, is_fork=True)
             except PeerError:
                 raise
             except (KafkaError, OSError) as error:
@@ -370,7 +373,8 @@ class ReplicaFetcher:
                 session.is_over = True
             else:
                 try:
-                    self.take(followed, row)
+                    with changing(followed.log.name):
+                        self.take(followed, row)
                     followed.backoff_ms, followed.failure = 0, None
                 except (KafkaError, OSError) as error:
                     self._back_off(followed, error)
@@ -486,14 +490,16 @@ class ReplicaFetcher:
         log = followed.log
         latest = await self._list_offset(peer, followed, LATEST)
         if latest < log.log_end_offset:
-            self._partitions.truncate(followed, latest, leader_end=latest)
+            with changing(log.name):
+                self._partitions.truncate(followed, latest, leader_end=latest)
             return
         earliest = await self._list_offset(peer, followed, EARLIEST)
         logger.info("%s is reset to its leader's log start offset %d", log.name, earliest)
-        if earliest < log.log_end_offset:  # The leader does not know this log's last epoch.
-            self._partitions.fetch_again(followed, earliest)
-        else:
-            followed.restart_at(earliest)
+        with changing(log.name):
+            if earliest < log.log_end_offset:  # The leader does not know this log's last epoch.
+                self._partitions.fetch_again(followed, earliest)
+            else:
+                followed.restart_at(earliest)
 
     async def _handle_moved(self, peer: Peer, followed: Followed) -> None:
         """Skip the leader's remote part, in a task of its own: the store must delay no other replica."""
@@ -506,7 +512,9 @@ class ReplicaFetcher:
                 return
             assert self._tasks is not None
             followed.waits_for_store = True
-            self._tasks.start_soon(self._skip_remote_part, followed, followed.leader_epoch, skipped)
+            self._tasks.start_soon(
+                attempt, self._skip_remote_part, followed, followed.leader_epoch, skipped
+            )
         reason = followed.failure[1] if followed.failure else "it waits for remote storage"
         raise KafkaError(MOVED, reason)
 
@@ -520,7 +528,8 @@ class ReplicaFetcher:
                 logger.info(
                     "%s continues after its remote part, at %d", log.name, remote.end_offset
                 )
-                followed.restart_after(remote, log_start_offset=skipped.start)
+                with changing(log.name):
+                    followed.restart_after(remote, log_start_offset=skipped.start)
                 followed.retry_ms = followed.backoff_ms = 0
         except (FlowlogError, KafkaError, OSError) as error:
             self._back_off(followed, error)

@@ -15,6 +15,7 @@ from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
+from flowlog.broker.background_tasks import report_failure, retrying
 from flowlog.errors import KafkaError
 
 from .machine import CommitLog, Machine, partition_for
@@ -146,9 +147,9 @@ class Shards(Generic[M]):
         async with anyio.create_task_group() as tasks:
             self._tasks = tasks
             while self._not_started:
-                tasks.start_soon(self._not_started.pop())
+                tasks.start_soon(retrying, self._not_started.pop())
             try:
-                await self._serve_deadlines()
+                await retrying(self._serve_deadlines)
             finally:
                 self._tasks = None
 
@@ -174,8 +175,8 @@ class Shards(Generic[M]):
         """Run the shard's timers; return False on a bug, so that other timers keep running."""
         try:
             shard.on_timer()
-        except Exception:
-            logger.exception("%s: a timer failed, this is a bug in flowlog", shard.name)
+        except Exception as error:
+            report_failure(f"a timer of {self._topic}", error)
             return False
         return True
 
@@ -183,7 +184,7 @@ class Shards(Generic[M]):
         if self._tasks is None:
             self._not_started.append(function)
         else:
-            self._tasks.start_soon(function)
+            self._tasks.start_soon(retrying, function)
 
 
 class Coordinator(Generic[M]):

@@ -16,6 +16,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from flowlog.base.clock import Clock
+from flowlog.broker.background_tasks import attempt, retrying
 from flowlog.broker.config.group_keys import ResetKind, ShareReset
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
@@ -259,11 +260,13 @@ class SharePartitions:
         async with anyio.create_task_group() as tasks:
             self._tasks = tasks
             try:
-                await self._serve_deadlines()
+                await retrying(self._serve_deadlines)
             finally:
                 self._tasks = None
 
     async def _serve_deadlines(self) -> None:
+        for one in self._live.values():  # An earlier run may have failed with deadlines in hand.
+            self._on_deadline(one)
         while True:
             await self._timer.wait()
             now_ms = self.clock.monotonic_ms()
@@ -285,7 +288,7 @@ class SharePartitions:
     def flush_later(self, live: SharePartitionRuntime) -> None:
         """Schedule a background write of changes that no request waits for."""
         if self._tasks is not None:
-            self._tasks.start_soon(live.flush)
+            self._tasks.start_soon(attempt, live.flush)
 
     def shutdown(self) -> None:
         """Wake all waiting fetches, because the broker is stopping."""

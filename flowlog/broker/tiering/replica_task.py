@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from flowlog.base.backoff import Backoff
 from flowlog.base.logs import RARELY
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
 from flowlog.broker.storage.group_commit import GroupCommit
@@ -84,22 +85,25 @@ class ReplicaTask:
     async def run(self) -> None:
         """Run until `scope` is cancelled. A duty that fails does not hold up the others."""
         with self.scope:
-            failure_count = 0
-            while True:
-                has_more, problem = False, ""
-                self._note_pending()
-                for duty in self._duties():
-                    try:
-                        has_more |= await duty()
-                    except FAILURES as error:
-                        problem = problem or describe(error)
-                        self._on_failure()
-                failure_count = failure_count + 1 if problem else 0
-                # One failure is usual around an election.
-                self._problem = problem if failure_count > 1 else ""
-                if self._problem:
-                    logger.error("tiering.stalled: %s: %s", self._log.name, problem, extra=RARELY)
-                await anyio.sleep(0 if has_more else self._backoff.pause(failure_count or 1))
+            await retrying(self._work)
+
+    async def _work(self) -> None:
+        failure_count = 0
+        while True:
+            has_more, problem = False, ""
+            self._note_pending()
+            for duty in self._duties():
+                try:
+                    has_more |= await duty()
+                except FAILURES as error:
+                    problem = problem or describe(error)
+                    self._on_failure()
+            failure_count = failure_count + 1 if problem else 0
+            # One failure is usual around an election.
+            self._problem = problem if failure_count > 1 else ""
+            if self._problem:
+                logger.error("tiering.stalled: %s: %s", self._log.name, problem, extra=RARELY)
+            await anyio.sleep(0 if has_more else self._backoff.pause(failure_count or 1))
 
     def status(self) -> TierStatus:
         head, pending = self._catalogue.head or Head(), self._note_pending()
@@ -213,10 +217,10 @@ class LeaderTask(ReplicaTask):
 
     replica: Partition
 
-    async def run(self) -> None:
+    async def _work(self) -> None:
         self._writer = HeadWriter(self.replica, self._catalogue, self._remote)
         self._next_expiry_s = 0.0
-        await super().run()
+        await super()._work()
 
     def _duties(self) -> Iterator[Duty]:
         yield self._turn_off

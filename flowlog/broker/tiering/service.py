@@ -15,6 +15,7 @@ from flowlog.base.clock import Clock, ExpiryTime
 from flowlog.base.logs import RARELY
 from flowlog.base.object_store import ObjectStoreError
 from flowlog.base.object_store.places import open_store
+from flowlog.broker.background_tasks import changing, retrying
 from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import STORE_URL
@@ -118,11 +119,14 @@ class Tiering:
 
     async def run(self) -> None:
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._watch_store)
-            tasks.start_soon(self.reader.downloads.run)
-            while True:
-                self._follow_replicas(tasks)
-                await anyio.sleep(self._tick_s)
+            tasks.start_soon(retrying, self._watch_store)
+            tasks.start_soon(retrying, self.reader.downloads.run)
+            await retrying(self._watch_replicas, tasks)
+
+    async def _watch_replicas(self, tasks: TaskGroup) -> None:
+        while True:
+            self._follow_replicas(tasks)
+            await anyio.sleep(self._tick_s)
 
     def _follow_replicas(self, tasks: TaskGroup) -> None:
         wanted = {one.log: one for one in self._partitions.local_replicas() if _is_tiered(one.log)}
@@ -155,6 +159,7 @@ class Tiering:
             try:
                 if must_sweep or anyio.current_time() >= next_check_s:
                     await remote.check_owner()
+                    await remote.check_conditions()
                     next_check_s = anyio.current_time() + remote.interval_s
                 await self._record_store()
                 if must_sweep:
@@ -173,7 +178,7 @@ class Tiering:
             return
         decide = partial(decide_store, cluster_id=owner.cluster_id, store_id=owner.store_id)
         if decide(self._controller.image):
-            with suppress(KafkaError):
+            with suppress(KafkaError), changing("the metadata"):
                 await self._controller.change_for_client(decide)
 
     async def _delete_removed_topics(self) -> None:

@@ -16,6 +16,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock, ExpiryTime
 from flowlog.broker.admin.topics import TRANSACTIONS_TOPIC
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.shard_runtime.machine import CommitLog, Decision, Now
 from flowlog.broker.shard_runtime.runtime import (
     Answer,
@@ -87,7 +88,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._shards.run)
             tasks.start_soon(self._marker_sender.run)
-            tasks.start_soon(self._producer_ids.run)
+            tasks.start_soon(retrying, self._producer_ids.run)
 
     async def load(self, partition: int) -> None:
         """Load the partition and resume sending markers for its prepared transactions."""

@@ -7,9 +7,11 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import anyio
+from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.backoff import Backoff
+from flowlog.broker.background_tasks import attempt, retrying
 from flowlog.broker.shard_runtime.runtime import ShardRuntime
 from flowlog.errors import KafkaError
 
@@ -89,6 +91,10 @@ class Ending(NamedTuple):
     shard: ShardRuntime[TransactionShard]
 
 
+Left = Partitions | Awaitable[Outcomes]
+"""The partitions that still need their marker, or the writes that are on their way."""
+
+
 class MarkerSender:
     """Sends markers, then records the transaction as complete.
 
@@ -107,7 +113,7 @@ class MarkerSender:
         self._port = port
         self._coordinator_epoch = coordinator_epoch
         self._new: list[str] = []
-        self._unfinished: list[tuple[Ending, Partitions | Awaitable[Outcomes]]] = []
+        self._unfinished: list[tuple[Ending, Left]] = []
         self._over: dict[str, anyio.Event] = {}
         self._wake = anyio.Event()
 
@@ -132,23 +138,40 @@ class MarkerSender:
             if ending is None:
                 self._notify_ended(transactional_id)
                 continue
-            outcomes = self._write(ending, ending.transaction.partitions)
-            if isinstance(outcomes, Awaitable):
-                self._unfinished.append((ending, outcomes))
-            elif (refused := partitions_to_retry(outcomes)) or not self._complete(ending):
-                self._unfinished.append((ending, refused))
+            left: Left | None = ending.transaction.partitions
+            try:
+                left = self._send_first(ending)
+            finally:  # Also after an error, or the transaction would stay open.
+                if left is not None:
+                    self._unfinished.append((ending, left))
+
+    def _send_first(self, ending: Ending) -> Left | None:
+        """None if the transaction is complete."""
+        outcomes = self._write(ending, ending.transaction.partitions)
+        if isinstance(outcomes, Awaitable):
+            return outcomes
+        refused = partitions_to_retry(outcomes)
+        return refused if refused or not self._complete(ending) else None
 
     async def run(self) -> None:
         """Complete the transactions that `send` left unfinished, until cancelled."""
         async with anyio.create_task_group() as tasks:
-            while True:
-                self._wake = anyio.Event()
-                self.send()
-                while self._unfinished:
-                    tasks.start_soon(self._finish, *self._unfinished.pop())
-                await self._wake.wait()
+            await retrying(self._start_unfinished, tasks)
 
-    async def _finish(self, ending: Ending, partitions: Partitions | Awaitable[Outcomes]) -> None:
+    async def _start_unfinished(self, tasks: TaskGroup) -> None:
+        while True:
+            self._wake = anyio.Event()
+            self.send()
+            while self._unfinished:
+                tasks.start_soon(self._finish, *self._unfinished.pop())
+            await self._wake.wait()
+
+    async def _finish(self, ending: Ending, left: Left) -> None:
+        """After an error it is unknown which markers were written. A second one does no harm."""
+        if not await attempt(self._write_rest, ending, left):
+            await retrying(self._write_rest, ending, ending.transaction.partitions)
+
+    async def _write_rest(self, ending: Ending, partitions: Left) -> None:
         """Retry until every partition has its marker and the completion is recorded."""
         if isinstance(partitions, Awaitable):
             partitions = partitions_to_retry(await partitions)

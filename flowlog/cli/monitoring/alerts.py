@@ -109,6 +109,14 @@ ALERTS: Final = (
         "Its log has the cause under `storage.offline`. Repair or replace the disk, and restart the broker.",
     ),
     Alert(
+        "FlowlogBrokerTaskFailing",
+        "warning",
+        "0m",
+        "increase(flowlog_task_failures_total[15m]) > 0",
+        "A background task of {{ $labels.instance }} has failed, and is tried again.",
+        "Its log has the traceback under `task.failed`; please report it. If the alert stays, restart the broker.",
+    ),
+    Alert(
         "FlowlogDiskFilling",
         "warning",
         "5m",

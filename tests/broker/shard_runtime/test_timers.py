@@ -15,7 +15,7 @@ from flowlog.broker.shard_runtime.shards import FAILED_TIMER_PAUSE_S, READ_FIRST
 @pytest.mark.parametrize(
     ("fails", "second_s"), [(False, 1.01), (True, 1 + FAILED_TIMER_PAUSE_S + READ_FIRST_S)]
 )
-def test_timers_pause_only_after_a_failure(fails: bool, second_s: float) -> None:
+def test_timers_pause_only_after_a_failure(fails: bool, second_s: float, task_failures) -> None:
     """Without the pause, a timer that always fails would block the loop. A late one reads first."""
     deadlines, ran_at = [1000, 1010, None], []
 
@@ -35,3 +35,4 @@ def test_timers_pause_only_after_a_failure(fails: bool, second_s: float) -> None
 
     trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
     assert ran_at == pytest.approx([1, second_s])
+    assert task_failures.pop("a timer of topic", 0) == 2 * fails

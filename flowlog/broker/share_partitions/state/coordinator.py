@@ -16,6 +16,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import SHARE_STATE_TOPIC
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.shard_runtime.machine import CommitLog, CoordinatorRecord, LogEntry
 from flowlog.broker.shard_runtime.runtime import Decide, ShardRuntime, result_of
 from flowlog.broker.shard_runtime.shards import Coordinator, Shards
@@ -171,9 +172,12 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
         """Serve timers and commits, and delete superseded records, until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._shards.run)
-            while True:
-                await anyio.sleep(self.config.prune_interval_ms / 1000)
-                self.prune()
+            await retrying(self._prune_regularly)
+
+    async def _prune_regularly(self) -> None:
+        while True:
+            await anyio.sleep(self.config.prune_interval_ms / 1000)
+            self.prune()
 
     def prune(self) -> None:
         """Delete superseded records from the log of every shard that is served."""
