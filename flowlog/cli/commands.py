@@ -48,6 +48,10 @@ class Command(click.Command):
         chosen = options.of(ctx)
         chosen.configure_logging(least=1 if self.logs else 0)
         chosen.warn_of_secrets(chosen.properties)
+        if chosen.properties and "properties" in ctx.params:  # See `options.broker_settings`.
+            options.log.warning(
+                "-X before %r is for clients; write a broker's settings after it", ctx.info_name
+            )
         try:
             return super().invoke(ctx)
         except BrokenPipeError:  # click itself would end with 1

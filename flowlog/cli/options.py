@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from flowlog.base.logs import FORMAT_VARIABLE, configure_logging, escaped, say
+from flowlog.base.logs import FORMAT_VARIABLE, RARELY, configure_logging, escaped, say
 from flowlog.base.text_values import parse_duration
 from flowlog.config.secrets import is_secret
 from flowlog.errors import ConfigError
@@ -78,12 +78,12 @@ class Options:
 
         shown, secrets = split_secrets(self.properties)
         is_inherited = self.bootstrap == os.environ.get("FLOWLOG_BOOTSTRAP")
-        named = {"" if is_inherited else self.bootstrap}
-        named = named.union(shown.pop(name, "") for name in BOOTSTRAP_NAMES) - {""}
-        if len(named) > 1:
-            raise ConfigError("-b and -X name different brokers", hint="keep one of them")
+        given = [shown.pop(name) for name in list(shown) if name in BOOTSTRAP_NAMES]
+        named = [one for one in ("" if is_inherited else self.bootstrap, *given) if one]
+        if len(set(named)) > 1:
+            log.warning("the flags name different brokers; using %s", named[-1], extra=RARELY)
         settings = resolve_settings(
-            next(iter(named), None),
+            named[-1] if named else None,
             shown | secrets | self.secrets,
             timeout_s=self.timeout_s,
             file=self.config(),
@@ -204,17 +204,8 @@ def broker_settings(text: str) -> Callable[[Any], Any]:
         multiple=True,
         type=property_text,
         metavar="KEY=VALUE",
-        callback=_refuse_client_properties,
         help=text,
     )
-
-
-def _refuse_client_properties(context: click.Context, _option: click.Parameter, value: Any) -> Any:
-    if of(context).properties:
-        raise click.UsageError(
-            f"write -X after {context.info_name!r}: before it, -X is for clients"
-        )
-    return value
 
 
 def replacing(*names: str) -> Callable[[click.Context, click.Parameter, Any], Any]:

@@ -72,10 +72,7 @@ BROKER = {
 WORKER = "--state-dir flag --state-memory 2GB --http 127.0.0.1:2 --standbys --transport librdkafka"
 REFUSED = {
     "broker --processes 2": "creates its own cluster",
-    "-X node.id=2 broker": "write -X after 'broker'",
-    "-X node.id=2 dev --port 0": "write -X after 'dev'",
     "dev --port 0 -X log.dirs=kept": "use --data",
-    "topics list -b 127.0.0.1:1 -X bootstrap.servers=127.0.0.1:2": "different brokers",
 }
 PASSED_ON = "--port --data --brokers --command-property"
 """These become flags of the cases above."""
@@ -201,3 +198,16 @@ def test_a_flag_that_cannot_win_is_an_error(run, line):
     write_broker_file("flowlog.toml", BROKER_FILE)
     code, _, err = run(*line.split())
     assert (code, REFUSED[line] in err) == (2, True), err
+
+
+def test_a_clients_property_before_the_broker_command_does_not_apply_to_it(run, started):
+    assert "is for clients" not in run("broker", "-X", "num.partitions=2")[2]
+    code, _, err = run("-X", "node.id=2", "broker", "-X", "num.partitions=2")
+    assert (code, "is for clients" in err) == (0, True), err
+    assert started[0] == started[1]
+
+
+def test_a_bootstrap_property_wins_over_the_flag(caplog):
+    chosen = Options(bootstrap="127.0.0.1:1", properties=["bootstrap.servers=127.0.0.1:2"])
+    assert chosen.settings().bootstrap == "127.0.0.1:2"
+    assert "different brokers" in caplog.text
