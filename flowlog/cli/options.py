@@ -103,7 +103,16 @@ class Options:
         if not found.has_personal_logins:
             return found
         # The client's settings are read only if they are needed: they may ask for a password.
-        return replace(found, own_login=lambda: str(self.settings().http.own_login()))
+        return replace(
+            found,
+            own_login=lambda: str(self.settings().http.own_login()),
+            names_login=self._names_login,
+        )
+
+    def _names_login(self) -> bool:
+        from flowlog.client.resolving import names_login
+
+        return names_login(split_secrets(self.properties)[0], self.config())
 
     def state_dir(self, given: str | None) -> str:
         """Where the workers of this machine keep their tables."""

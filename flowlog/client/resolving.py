@@ -165,7 +165,26 @@ def with_own_login(http: HttpSettings, properties: Mapping[str, Any]) -> HttpSet
     """Add the client's login to the settings, if the HTTP ports take personal logins."""
     if not http.has_personal_logins:
         return http
-    return replace(http, own_login=partial(_authorization, properties))
+    return replace(
+        http,
+        own_login=partial(_authorization, properties),
+        names_login=partial(_has_login, properties),
+    )
+
+
+def names_login(properties: Mapping[str, Any], file: ConfigFile) -> bool:
+    """Whether these properties, the environment or the file name a login. It reads no secret."""
+    return _has_login(_overridden(_configured(file), properties))
+
+
+def _has_login(properties: Mapping[str, Any]) -> bool:
+    """One that HTTP can carry: a user with a password, or a token."""
+    if not str(properties.get("security.protocol")).lower().startswith("sasl"):
+        return False
+    if str(properties.get("sasl.mechanism")).startswith(("PLAIN", "SCRAM")):
+        return bool(properties.get("sasl.username"))
+    sources = "oauth_cb", TOKEN_FILE, TOKEN_COMMAND
+    return properties.get("sasl.mechanism") == "OAUTHBEARER" or any(map(properties.get, sources))
 
 
 def _authorization(properties: Mapping[str, Any]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Any, Final
 
 from flowlog.errors import ConfigError
 
@@ -102,10 +102,12 @@ class HttpSettings:
     """With "cluster", people also log in as users of the cluster."""
     own_login: Callable[[], str] | None = field(default=None, repr=False, compare=False)
     """Gives the user's login to the cluster as an Authorization header. It is no key of the file."""
+    names_login: Callable[[], bool] = field(default=bool, repr=False, compare=False)
+    """Whether the user has named a login, which then takes the token's place. No key either."""
 
     def without_login(self) -> HttpSettings:
         """For a server, which shows other servers only the token."""
-        return replace(self, own_login=None)
+        return replace(self, own_login=None, names_login=bool)
 
     @property
     def has_personal_logins(self) -> bool:
@@ -161,7 +163,8 @@ def http_settings(file: ConfigFile) -> HttpSettings:
         ConfigError: an unknown key, or keys that do not fit together.
     """
     paths = ("token_file", "metrics_token_file", "certificate", "key", "ca")
-    found = HttpSettings(**_values(file, "http", HTTP_VARIABLES, paths=paths), own_login=None)
+    values: dict[str, Any] = _values(file, "http", HTTP_VARIABLES, paths=paths)
+    found = HttpSettings(**values)
     for key, file_key in _TOKENS:
         if getattr(found, key) and getattr(found, file_key):
             raise ConfigError(f"{key} and {file_key} are both set", hint="keep one of them")

@@ -6,7 +6,7 @@ import json
 import logging
 import os
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final
@@ -46,7 +46,7 @@ def open_request(
 ) -> Iterator[HttpResponse]:
     """Send a request to HOST:PORT or https://HOST:PORT, as workers advertise themselves.
 
-    It carries the token, or without one the user's own login. `is_named`: the user gave the address.
+    It carries the user's own login, or without one the token. `is_named`: the user gave the address.
 
     Raises:
         AccessError: AUTH_FAILED or TLS_FAILED.
@@ -61,9 +61,9 @@ def open_request(
     client = HttpClient(url, tls, timeout_s=timeout_s, server_name=access.server_name)
     with closing(client):
         is_private = is_loopback(_connect(client, address)) or tls is not None
-        if own_login := None if _has_readable_token(access) else access.own_login:
-            # Anyone can advertise a host with a certificate of a public authority.
-            is_trusted = is_private if is_named else tls is not None and bool(access.ca)
+        # Anyone can advertise a host with a certificate of a public authority.
+        is_trusted = is_private if is_named else tls is not None and bool(access.ca)
+        if own_login := _login_for(access, address, is_trusted=is_trusted):
             authorization, withheld = own_login() if is_trusted else "", ""
         else:
             token, withheld = _token_for(access, address, is_private=is_private)
@@ -105,6 +105,26 @@ def _tls(ca: str) -> Tls:
     from flowlog.security.tls import Tls, TlsSettings
 
     return Tls(TlsSettings(trust_store=Store(ca)), is_server=False)
+
+
+def _login_for(access: HttpSettings, address: str, *, is_trusted: bool) -> Callable[[], str] | None:
+    """None if the request carries the token."""
+    if not _has_readable_token(access):
+        return access.own_login
+    if not access.names_login():
+        return None
+    if not is_trusted:
+        _warn_of_token_for_login(address)
+    return access.own_login if is_trusted else None
+
+
+@cache  # once for each address
+def _warn_of_token_for_login(address: str) -> None:
+    log.warning(
+        "%s is not trusted with your login, so the shared token decides what you see there;"
+        " set certificate and ca in [http]",
+        address,
+    )
 
 
 def _has_readable_token(access: HttpSettings) -> bool:

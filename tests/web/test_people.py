@@ -13,6 +13,7 @@ from starlette.routing import Route
 import flowlog as fl
 from flowlog.acls import Operation, Resource
 from flowlog.base.ports import free_ports
+from flowlog.cli.options import Options
 from flowlog.client import logins, people, tokens
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
@@ -185,6 +186,33 @@ def test_our_client_sends_a_password_without_tls_only_where_the_user_says(on_flo
             assert response.read() == b"inside"
         with pytest.raises(AccessError, match="not trusted"), open_request(*request, timeout_s=60):
             pass
+
+
+@pytest.mark.parametrize(
+    "resolve", [Options.http, lambda one: one.settings(serves_people=True).http]
+)
+def test_a_named_login_decides_although_the_token_is_readable(
+    on_flowlog, tmp_path, caplog, resolve
+):
+    (file := tmp_path / "flowlog.toml").write_text(
+        f'[http]\nlogins = "cluster"\ntoken = "{TOKEN}"\n'
+        '[client]\nsecurity.protocol = "sasl_ssl"\nsasl.mechanism = "SCRAM-SHA-512"'
+    )
+
+    def ask(*properties, is_named=True):
+        access = resolve(Options(config_file=str(file), properties=list(properties)))
+        url = str(http.base_url)
+        with open_request(access, url, "GET", "/", timeout_s=60, is_named=is_named) as response:
+            return response.read()
+
+    wrong = "sasl.username=alice", "sasl.password=wrong"
+    with site(on_flowlog) as http:
+        assert ask() == ask("sasl.username=alice", f"sasl.password={ALICE[1]}") == b"inside"
+        with pytest.raises(AccessError, match="does not accept your login"):
+            ask(*wrong)
+        assert "shared token decides" not in caplog.text
+        assert ask(*wrong, is_named=False) == b"inside"
+        assert "shared token decides" in caplog.text
 
 
 def test_without_the_cluster_people_get_503_and_tokens_and_probes_work(keys, monkeypatch):
