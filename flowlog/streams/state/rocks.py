@@ -32,7 +32,15 @@ from flowlog.streams.errors import StateError, StoreClosedError
 from flowlog.streams.formats import FORMAT, check_format
 
 from .budget import StateMemory
-from .rocks_snapshot import DATA, DATA_END, INDEX, INDEX_END, POSITION_KEY, RocksSnapshot
+from .rocks_snapshot import (
+    DATA,
+    DATA_END,
+    INDEX,
+    INDEX_END,
+    POSITION_KEY,
+    RocksSnapshot,
+    iterator_below,
+)
 from .store import Change, IndexKeeper, StorePosition, prefix_end
 
 log: Final = logging.getLogger("flowlog.streams.state")
@@ -121,10 +129,10 @@ class RocksStore:
         last = DATA_END if end is None else DATA + end
         found = None
         try:
-            found = self._db.iter()
+            found = iterator_below(self._db, last)
             found.seek(DATA + begin)
-            while found.valid() and (key := found.key()) < last:
-                yield key[1:], found.value()
+            while found.valid():
+                yield found.key()[1:], found.value()
                 found.next()
             found.status()  # a damaged block ends it early
         except Exception as error:
@@ -184,7 +192,7 @@ class RocksStore:
     def snapshot(self) -> RocksSnapshot:
         with self._snapshots_lock:
             try:
-                snapshot = RocksSnapshot(self._db.iter(), self._failure, self._purge_deleted)
+                snapshot = RocksSnapshot(self._db, self._failure, self._purge_deleted)
             except Exception as error:
                 raise self._failure(error, "read") from error
             self._snapshots.add(snapshot)

@@ -1,6 +1,9 @@
 """A snapshot of a RocksDB, made of one iterator: an iterator never sees later writes.
 
 The iterators of rocksdict's own `Snapshot` do see them, so that class is of no use here.
+
+An iterator's bound is fixed when it is made. So until the store's next write, each read takes a new
+iterator with a bound of its own. Descending reads have none: rocksdict's lower bound does not work.
 """
 
 from __future__ import annotations
@@ -8,6 +11,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -26,17 +30,36 @@ SLOW_CHUNK_S: Final = 0.001
 """In CPU time. A chunk of an index takes this long if it skips thousands of deleted entries."""
 
 
+def iterator_below(db: Any, end: bytes) -> Any:
+    """Without the bound, RocksDB would pass every deleted key from `end` to the next live one.
+
+    RocksDB may not copy `end`, so the caller keeps it for as long as the iterator.
+    """
+    options = _read_options()()
+    options.set_iterate_upper_bound(end)
+    return db.iter(options)
+
+
+@cache
+def _read_options() -> Any:
+    from rocksdict import ReadOptions
+
+    return ReadOptions
+
+
 class RocksSnapshot:
     """See `StoreSnapshot`. The iterator keeps RocksDB open, so any thread may close the snapshot."""
 
     def __init__(
         self,
-        iterator: Any,
+        db: Any,
         failure: Callable[[Exception, str], StateError],
         on_slow_index: Callable[[], None],
     ) -> None:
         self._on_slow_index = on_slow_index
-        self._iterator = iterator
+        self._db = db
+        self._sequence = db.latest_sequence_number()  # First: a write may come in between.
+        self._iterator = db.iter()
         self._failure = failure
         self._lock = threading.Lock()
 
@@ -61,7 +84,7 @@ class RocksSnapshot:
 
     def close(self) -> None:
         with self._lock:
-            self._iterator = None
+            self._iterator = self._db = None
 
     def raw_get(self, key: bytes) -> bytes | None:
         """Like `get`, with RocksDB's own key."""
@@ -84,6 +107,13 @@ class RocksSnapshot:
             begin, end = (begin, chunk[-1][0]) if is_descending else (chunk[-1][0] + b"\0", end)
             count = min(4 * count, CHUNK_ENTRIES)
 
+    def _bounded(self, end: bytes) -> Any:
+        """None if a new iterator would see later writes."""
+        if self._db.latest_sequence_number() != self._sequence:
+            return None
+        found = iterator_below(self._db, end)
+        return found if self._db.latest_sequence_number() == self._sequence else None
+
     def _chunk(
         self, begin: bytes, end: bytes, count: int, is_descending: bool = False
     ) -> list[tuple[bytes, bytes]]:
@@ -97,6 +127,7 @@ class RocksSnapshot:
                     if found.valid() and found.key() == end:
                         found.prev()
                 else:
+                    found = self._bounded(end) or found
                     found.seek(begin)
                 while found.valid() and begin <= (key := found.key()) < end:
                     chunk.append((key, found.value()))
