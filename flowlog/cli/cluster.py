@@ -90,6 +90,7 @@ def command() -> None:
 command.add_command(cluster_recover.command)
 command.add_command(cluster_nodes.add_node_command)
 command.add_command(cluster_nodes.renew_command)
+command.add_command(cluster_nodes.replace_authority_command)
 
 
 @contextmanager

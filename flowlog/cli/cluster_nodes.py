@@ -1,6 +1,6 @@
-"""`flowlog cluster add-node` and `renew-certificates`, for the files of `flowlog init --secure`.
+"""`flowlog cluster add-node`, `renew-certificates` and `replace-authority`.
 
-Neither command connects to the cluster.
+They change the files of `flowlog init --secure`, and do not connect to the cluster.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from flowlog.security.authority import Authority
 
 _NODE_NAME: Final = re.compile(r"node[0-9]+")
+
+DAYS: Final = 825
 
 Settings = Mapping[str, str]
 
@@ -99,7 +102,7 @@ def add_node_command(node_id: int, host: str, ca_key: str | None) -> None:
 @click.option(
     "--days",
     type=click.IntRange(1, 36500),
-    default=825,
+    default=DAYS,
     show_default=True,
     help="How long they are valid.",
 )
@@ -120,25 +123,114 @@ def renew_command(
         check_host("--host", host)
     chosen = options.current()
     path, nodes = _secured_nodes(chosen.config())
-    authority, folder = _authority(path, ca_key), path.parent / SECRETS
-    renewed = {}
-    for name in [one.removesuffix(".pem") for one in names] or [*nodes, "http"]:
-        target = folder / f"{name}.pem"
-        advertised = [one.host for one in _advertised(nodes.get(name, {})).values()]
-        try:
-            old = read_secret(name, str(target))
-            renewed[target] = authority.renew(old, [*advertised, *hosts], days=days)
-        except (ValueError, ConfigError) as error:
-            raise ConfigError(
-                f"cannot renew {target}: {error}",
-                hint="nothing was written. Name the certificates to renew, such as node1 http",
-            ) from None
+    authority = _authority(path, ca_key)
+    stems = [one.removesuffix(".pem") for one in names] or [*nodes, "http"]
+    try:
+        renewed = _renewed(authority, _certificates(path, stems), nodes, hosts=hosts, days=days)
+    except ConfigError as error:
+        error.hint = "nothing was written. Name the certificates to renew, such as node1 http"
+        raise
     for target, text in renewed.items():
         _replace(target, text)
         chosen.note(f"renewed {target} until {valid_until(text):%Y-%m-%d}")
     if (end := valid_until(authority.pem)) < max(map(valid_until, renewed.values())):
         chosen.note(f"warning: they stop working on {end:%Y-%m-%d}, when ca.pem expires")
     chosen.note("copy each file to the machines that use it; no restart is needed")
+
+
+@click.command("replace-authority", cls=FolderCommand)
+@click.argument("step", type=click.Choice(["trust", "sign", "finish"]))
+@_ca_key_option
+def replace_authority_command(step: str, ca_key: str | None) -> None:
+    """Replace the authority of a cluster from `flowlog init --secure`, without downtime.
+
+    Take the three steps in order, and copy the changed files to their machines after each.
+    `trust` adds a new authority to ca.pem, `sign` renews all certificates with it, and `finish`
+    removes the old one. A step may be repeated, and none needs the old authority's key.
+    """
+    from flowlog.security.authority import Authority, certificates_in, is_signed_by
+
+    note = options.current().note
+    path, nodes = _secured_nodes(options.current().config())
+    trust_file, key_file = _authority_files(path, ca_key)
+    plan_file = key_file.with_name(
+        f"{key_file.name}.next"
+    )  # Its key, itself, and those it replaces.
+    trusted = certificates_in(_read_certificate(trust_file))
+    own = _certificates(path, [*nodes, "http"])
+    if step == "trust" and not plan_file.exists():
+        of_nodes = [text for file, text in own.items() if file.stem in nodes]
+        signers = [one for one in trusted if any(is_signed_by(text, one) for text in of_nodes)]
+        new = Authority.create(f"flowlog CA {secrets.token_hex(4)}")  # Clients look it up by name.
+        _replace(plan_file, "".join([new.key_pem, new.pem, *signers]))
+    plan = _read_certificate(plan_file) if plan_file.exists() else ""
+    if not plan or (step != "trust" and certificates_in(plan)[0] not in trusted):
+        raise ConfigError(
+            f"{trust_file} has no new authority",
+            try_command="flowlog cluster replace-authority trust",
+        )
+    new, former = Authority.load(plan, plan), certificates_in(plan)[1:]
+    old = {file: text for file, text in own.items() if any(is_signed_by(text, x) for x in former)}
+    if step == "trust":
+        _replace(trust_file, "".join(dict.fromkeys([*trusted, new.pem])))
+        note(f"added a new authority to {trust_file}. Copy that file to every server and client,")
+        note("restart the workers and other clients, and then run the step `sign`")
+    elif step == "sign":
+        for file, text in _renewed(new, old, nodes, former=former).items():
+            _replace(file, text)
+            note(f"renewed {file}")
+        _replace(key_file, new.key_pem)
+        note("copy each file to the machines that use it, and then run the step `finish`")
+    elif (
+        old
+        or not key_file.exists()
+        or read_secret("the key", str(key_file)).strip() != new.key_pem.strip()
+    ):
+        raise ConfigError(
+            f"{min(old, default=key_file)} is still the old authority's",
+            try_command="flowlog cluster replace-authority sign",
+        )
+    else:
+        _replace(trust_file, "".join(one for one in trusted if one not in former))
+        plan_file.unlink()
+        note(f"removed the old authority from {trust_file}. Copy that file to every machine")
+
+
+def _certificates(config: Path, names: Sequence[str]) -> dict[Path, str]:
+    files = (config.parent / SECRETS / f"{name}.pem" for name in names)
+    return {file: _read_certificate(file) for file in files}
+
+
+def _read_certificate(file: Path) -> str:
+    """Raises ConfigError unless the file has one."""
+    from flowlog.security.authority import certificates_in
+
+    text = read_secret(file.stem, str(file))
+    try:
+        certificates_in(text)
+    except ValueError:
+        raise ConfigError(f"{file} has no certificate in PEM") from None
+    return text
+
+
+def _renewed(
+    authority: Authority,
+    old: Mapping[Path, str],
+    nodes: Mapping[str, Settings],
+    *,
+    hosts: Sequence[str] = (),
+    days: int = DAYS,
+    former: Sequence[str] = (),
+) -> dict[Path, str]:
+    """The new text of each file. Raises ConfigError."""
+    renewed = {}
+    for file, text in old.items():
+        advertised = [one.host for one in _advertised(nodes.get(file.stem, {})).values()]
+        try:
+            renewed[file] = authority.renew(text, [*advertised, *hosts], days=days, former=former)
+        except ValueError as error:
+            raise ConfigError(f"cannot renew {file}: {error}") from None
+    return renewed
 
 
 def _secured_nodes(file: ConfigFile) -> tuple[Path, dict[str, Settings]]:
@@ -204,11 +296,16 @@ def _are_super_users(subject: str, nodes: Mapping[str, Settings]) -> Iterator[bo
             yield f"User:{user}" in map(str.strip, settings.get("super.users", "").split(";"))
 
 
+def _authority_files(config: Path, ca_key: str | None) -> tuple[Path, Path]:
+    """The trust store, and the key."""
+    trusted = config.parent / SECRETS / "ca.pem"
+    return trusted, user_path(ca_key) if ca_key else trusted.with_name("ca.key")
+
+
 def _authority(config: Path, ca_key: str | None) -> Authority:
     from flowlog.security.authority import Authority
 
-    trusted = config.parent / SECRETS / "ca.pem"
-    key = user_path(ca_key) if ca_key else trusted.with_name("ca.key")
+    trusted, key = _authority_files(config, ca_key)
     texts = read_secret("--ca-key", str(key)), read_secret("the authority", str(trusted))
     try:
         return Authority.load(*texts)

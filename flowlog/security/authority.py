@@ -77,13 +77,16 @@ class Authority:
         certificate = builder.sign(self.key, hashes.SHA256())
         return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
 
-    def renew(self, pem: str, more_hosts: Sequence[str], *, days: float) -> str:
-        """As `issue`, with the name, hosts and uses of an earlier certificate. Raises ValueError."""
+    def renew(
+        self, pem: str, more_hosts: Sequence[str], *, days: float, former: Sequence[str] = ()
+    ) -> str:
+        """As `issue`, with the name, hosts and uses of an earlier certificate. Raises ValueError.
+
+        `former`: other authorities that may have signed it.
+        """
+        if not any(is_signed_by(pem, one) for one in (self.pem, *former)):
+            raise ValueError("another authority has signed it")
         old = x509.load_pem_x509_certificate(pem.encode())
-        try:
-            old.verify_directly_issued_by(self.certificate)
-        except (InvalidSignature, ValueError):
-            raise ValueError("another authority has signed it") from None
         try:
             uses = old.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
             names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -95,6 +98,22 @@ class Authority:
         hosts = dict.fromkeys([*(str(one.value) for one in names), *more_hosts])
         server_only = ExtendedKeyUsageOID.CLIENT_AUTH not in uses
         return self.issue(name, list(hosts), days=days, server_only=server_only)
+
+
+def certificates_in(pem: str) -> list[str]:
+    """Each certificate of a PEM text, spelled as `Authority.pem` does. Raises ValueError."""
+    found = x509.load_pem_x509_certificates(pem.encode())
+    return [one.public_bytes(serialization.Encoding.PEM).decode() for one in found]
+
+
+def is_signed_by(pem: str, authority_pem: str) -> bool:
+    """About the first certificate in each text. Raises ValueError if there is none."""
+    signed, signer = (x509.load_pem_x509_certificate(one.encode()) for one in (pem, authority_pem))
+    try:
+        signed.verify_directly_issued_by(signer)
+    except (InvalidSignature, ValueError, TypeError):
+        return False
+    return True
 
 
 def valid_until(pem: str) -> datetime:

@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import shutil
 import ssl
 from pathlib import Path
 
@@ -75,6 +76,8 @@ def test_where_each_node_is_listed_a_new_node_takes_and_keeps_a_listed_name(clus
         ("add-node 4 --host d --ca-key gone", "cannot read"),
         ("add-node 4 --host d --ca-key secrets/node1.pem", "another authority"),
         ("add-node 4 --host d --ca-key secrets/ca.pem", "ECDSA key"),
+        ("replace-authority sign", "no new authority"),
+        ("replace-authority finish", "no new authority"),
         ("renew-certificates node1 ca", "not a server's"),
         ("renew-certificates node1 node9", "cannot read"),
         ("renew-certificates node1 public", "another authority"),
@@ -102,6 +105,36 @@ def test_renewed_certificates_keep_their_hosts_uses_and_modes(cluster):
     shake_hands(SECRETS, server="node2", client="node3", host="moved.example")
     with pytest.raises(ssl.SSLCertVerificationError, match="purpose"):
         shake_hands(SECRETS, server="node1", client="http", host="a.example")
+
+
+def test_machines_one_step_apart_trust_each_other_while_the_authority_is_replaced(cluster):
+    def machine(name):
+        return shutil.copytree(SECRETS, Path(name))
+
+    def connect(trusting, showing):
+        mixed = shutil.copytree(showing, Path("mixed"), dirs_exist_ok=True)
+        shutil.copy(trusting / "ca.pem", mixed)
+        for server in "node1", "http":
+            shake_hands(mixed, server=server, client="node2", host="a.example")
+
+    other = Authority.create("another").pem
+    (SECRETS / "ca.pem").write_text((SECRETS / "ca.pem").read_text() + other)
+    (SECRETS / "ca.key").unlink()
+    first = before = machine("first")
+    for step in "trust", "trust", "sign", "sign", "finish":
+        assert cluster(f"replace-authority {step}")[0] == 0
+        if step == "trust":
+            assert "still the old" in cluster("replace-authority finish")[2]
+        connect(before, SECRETS)
+        connect(SECRETS, before)
+        before = machine(f"{before}+")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect(SECRETS, first)
+    trusted = (SECRETS / "ca.pem").read_text()
+    assert (trusted.count("BEGIN CERTIFICATE"), other in trusted) == (2, True)
+    assert (SECRETS / "ca.key").stat().st_mode & 0o777 == 0o600
+    assert cluster("renew-certificates")[0] == cluster("add-node 4 --host d")[0] == 0
+    shake_hands(SECRETS, server="node4", client="node1", host="d")
 
 
 @pytest.mark.slow
