@@ -2,7 +2,7 @@
 
 A task that is safe to repeat is started with `retrying`: the error is reported, and the broker goes
 on. Any other task stops the broker, whose next start recovers from the logs. Those are the tasks of
-the metadata quorum, the loading of coordinators, and the watch for failed logs.
+the metadata quorum, changes of the metadata, the loading of coordinators, and the watch for failed logs.
 """
 
 from __future__ import annotations

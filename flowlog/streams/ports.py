@@ -311,6 +311,12 @@ class Admin(LogAccess, Protocol):
     def topic_settings(self, name: str) -> Mapping[str, str]:
         """Empty if the topic is missing or may not be described."""
 
+    def has_own_setting(self, name: str, setting: str) -> bool:
+        """Whether it is set on the topic, which otherwise has the brokers' value."""
+
+    def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
+        """The topic keeps its other settings."""
+
     def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None: ...
 
     def add_partitions(self, name: str, total_count: int) -> None: ...

@@ -190,7 +190,7 @@ TRANSACTION_KEYS: Final = (
     ConfigKey(
         "transaction.state.log.segment.bytes",
         ConfigType.INT,
-        "104857600",
+        "4194304",
         "Segment size of the topic that keeps transactions, in bytes.",
         low=1,
         high=INT_MAX,
@@ -602,7 +602,7 @@ _OWN = [
     ConfigKey(
         "offsets.topic.segment.bytes",
         ConfigType.INT,
-        "104857600",
+        "4194304",
         "Segment size of the topic that keeps group offsets, in bytes.",
         low=1,
     ),

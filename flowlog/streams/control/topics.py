@@ -14,6 +14,7 @@ from flowlog.streams.topology.names import ROUTED_SUFFIX
 from flowlog.streams.topology.topology import InternalTopic, Topology
 
 from .creating import ESSENTIAL, create, on_new_topic, warn_of_single_replicas
+from .segment_sizes import fit_segment_sizes
 from .start_checks import check_partition_counts
 
 log: Final = logging.getLogger("flowlog.streams.topics")
@@ -72,6 +73,7 @@ def prepare_topics(
             _check_settings(admin, internal.name, internal.config)
     counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
     _warn_of_ignored_count(topology, counts, partitions)
+    fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
     warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
     return counts | topology.matched_counts()
 

@@ -12,7 +12,7 @@ from flowlog.client import groups, offsets, topics
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.committed import committed_entries
-from flowlog.client.configs import settings_of
+from flowlog.client.configs import ResourceKind, alter_settings, describe_settings, settings_of
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
 from flowlog.client.groups import GroupDetail
 from flowlog.client.offsets import Partition
@@ -59,6 +59,13 @@ class KafkaAdmin(ClusterLogs, Admin):
 
     def topic_settings(self, name: str) -> Mapping[str, str]:
         return settings_of(self._cluster, name)
+
+    def has_own_setting(self, name: str, setting: str) -> bool:
+        found = describe_settings(self._cluster, ResourceKind.TOPIC, name)
+        return any(one.name == setting and one.source == "topic" for one in found)
+
+    def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
+        alter_settings(self._cluster, ResourceKind.TOPIC, name, to_set=settings)
 
     def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None:
         topics.create_topic(self._cluster, topic, validate_only=validate_only)

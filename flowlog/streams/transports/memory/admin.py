@@ -62,6 +62,13 @@ class MemoryAdmin(Admin):
     def topic_settings(self, name: str) -> Mapping[str, str]:
         return self._cluster.settings.get(name, {})
 
+    def has_own_setting(self, name: str, setting: str) -> bool:
+        return setting in self.topic_settings(name)
+
+    def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
+        with self._change() as cluster:
+            cluster.settings[name] = {**cluster.settings[name], **settings}
+
     def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None:
         if topic.name in self._cluster.topics:
             raise ClientError(f"topic {topic.name} exists", code="TOPIC_ALREADY_EXISTS")
