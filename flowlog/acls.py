@@ -213,6 +213,15 @@ class AclIndex:
         entries = self._patterns.get(_pattern_of(acl), {}).get(acl.principal, ())
         return (canonical_host(acl.host), acl) in entries
 
+    def names_in_denial(self, principal: str, host: str) -> bool:
+        """Whether an entry for this very principal denies it anything from that host."""
+        hosts = WILDCARD, canonical_host(host)
+        return any(
+            acl.permission_type == Permission.DENY and entry_host in hosts
+            for by_principal in self._patterns.values()
+            for entry_host, acl in by_principal.get(principal, ())
+        )
+
     def add(self, acl: Acl) -> None:
         """An entry that is added twice stays until it is removed twice."""
         entries = self._patterns.setdefault(_pattern_of(acl), {}).setdefault(acl.principal, [])

@@ -34,6 +34,7 @@ from flowlog.broker.config.keys import INT_MAX
 from flowlog.broker.config.listeners import ListenerConfig
 from flowlog.broker.connection import Connection
 from flowlog.broker.controller.records import (
+    AccessControlEntryRecord,
     ClientQuotaRecord,
     MetadataRecord,
     PartitionChangeRecord,
@@ -42,6 +43,7 @@ from flowlog.broker.controller.records import (
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
+from flowlog.broker.coordinators.internal_topics import shrink_former_segments
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.maintenance.housekeeping import Housekeeping
@@ -162,6 +164,12 @@ class BrokerServer:
     def has_current_metadata(self) -> bool:
         return self._cluster is None or not self._cluster.is_outdated
 
+    def locks_out(self, *, subject: str, user: str, host: str) -> bool:
+        authorizer = self._services.authorizer
+        return authorizer is not None and authorizer.locks_out(
+            subject=subject, user=user, host=host
+        )
+
     async def _start(self, stack: AsyncExitStack) -> None:
         self._listeners = OpenListeners(self.config, self, self._clock)
         self._initial_users = read_initial_users(self.config)
@@ -199,6 +207,7 @@ class BrokerServer:
             assert self._coordinators is not None
             self._tasks.start_soon(self._coordinators.run)
         self._tasks.start_soon(self._coordinators.load_all)
+        self._tasks.start_soon(shrink_former_segments, node.controller, self.config)
         housekeeping = Housekeeping(node, self._connections, self._request_memory, self._clock)
         self._tasks.start_soon(housekeeping.run)
         if tiering is not None:
@@ -384,6 +393,10 @@ class BrokerServer:
             for connection in tuple(self._connections):
                 if connection.login is not None:
                     connection.login.end_if_removed(removed)
+        if any(isinstance(one, AccessControlEntryRecord) for one in records):
+            for connection in tuple(self._connections):
+                if connection.login is not None:
+                    connection.login.end_if_denied()
 
     async def _on_metadata(self, records: Sequence[MetadataRecord]) -> None:
         if any(isinstance(record, ClientQuotaRecord) for record in records):

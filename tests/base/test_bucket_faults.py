@@ -10,6 +10,7 @@ import pytest
 
 from flowlog.base.object_store import ObjectStoreError, bucket
 from flowlog.base.object_store.places import open_store
+from flowlog.cli.exits import ExitCode
 from flowlog.cli.main import main
 from flowlog.security.authority import Authority
 from tests.broker.tiering.operating import CREATE, problems, tiered_broker, wait_offloaded
@@ -153,7 +154,7 @@ def test_a_store_that_ignores_a_condition_is_refused(s3, keys, tmp_path, capsys,
     with tiered_broker(tmp_path / "data", PLACE) as broker:
         fill(broker, tmp_path)
         wait_until(lambda: problems(broker.bootstrap), what="the refusal")
-        assert main(["doctor", "-b", broker.bootstrap]) == 1
+        assert main(["doctor", "-b", broker.bootstrap]) == ExitCode.UNHEALTHY
         assert f"ignores {header}" in " ".join(capsys.readouterr().out.split())
         assert s3.objects.keys() == {"p/one", "p/owner"}
         s3.ignored = ()

@@ -110,6 +110,7 @@ def remove_broker(deployment):
         guide.says("Delete its profile and all copies of `node4.pem`")
         deployment.shell.edit("flowlog.toml", r"(?:^\[profile\.node4\..*\n(?:[^[\n].*\n|\n)*)+", "")
         (deployment.shell.folder / "secrets/node4.pem").unlink()
+        deployment.type(guide.next("--deny"))
         guide.says("Remove it from Prometheus's targets")
         deployment.reload_prometheus()
 

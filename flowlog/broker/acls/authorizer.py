@@ -47,6 +47,14 @@ class Authorizer:
         is_configured = config.string("authorizer.class.name")
         return cls(config, image, clock, is_loaded) if is_configured else None
 
+    def locks_out(self, *, subject: str, user: str, host: str) -> bool:
+        """Whether a certificate is denied that a mapping rule has made a super user.
+
+        Nodes share that user, so only the subject tells a removed node from the others.
+        """
+        is_mapped = subject != user and f"User:{user}" in self.super_users
+        return is_mapped and self.image.acl_index.names_in_denial(f"User:{subject}", host)
+
 
 class Rights:
     """What one principal may do from one host. Decisions are cached until the ACLs change."""

@@ -49,6 +49,8 @@ class Login:
         self._mechanism = ""
         self._exchange: Exchange | None = None
         self._user: str | None = None
+        self._certified: tuple[str, str] | None = None
+        """The subject of the certificate that names the user, and that user."""
         self._is_closed = False
 
     def wrap(self, protocol: asyncio.BufferedProtocol) -> asyncio.BaseProtocol:
@@ -110,7 +112,23 @@ class Login:
         user = self.policy.rules.user_of(subject)
         if user is None:
             raise RefusedError(f"no rule in ssl.principal.mapping.rules matches {subject!r}")
+        self._certified = subject, user
+        if self._is_denied():
+            raise RefusedError(f"an ACL denies the certificate of {subject!r}")
         return user
+
+    def end_if_denied(self) -> None:
+        """Close the connection if a new ACL has locked its certificate out."""
+        if self._is_denied():
+            logger.warning("closing the connection from %s: its certificate is denied", self._peer)
+            self._lock()
+            self._connection.abort()
+
+    def _is_denied(self) -> bool:
+        if self._certified is None:
+            return False
+        (subject, user), host = self._certified, self._peer.rpartition(":")[0]
+        return self.policy.users.locks_out(subject=subject, user=user, host=host)
 
     async def begin(self, mechanism: str, *, takes_bare_messages: bool) -> None:
         """Begin a login. Raises KafkaError, after whose response the connection closes."""

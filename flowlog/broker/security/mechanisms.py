@@ -63,7 +63,9 @@ class PlainExchange:
 
 
 class StoredUsers(Protocol):
-    """The SCRAM users in the cluster's metadata."""
+    """The SCRAM users and the denied certificates in the cluster's metadata."""
+
+    def locks_out(self, *, subject: str, user: str, host: str) -> bool: ...
 
     @property
     def scram_credentials(self) -> Mapping[tuple[str, int], Credential]: ...

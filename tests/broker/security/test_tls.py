@@ -10,6 +10,7 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
+from uuid import uuid4
 
 import anyio
 import certifi
@@ -20,6 +21,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from benchmarks.wire import fetch_request, fetched_records, produce_request, record_batch
+from flowlog.acls import Operation, Pattern, Permission, Resource
+from flowlog.broker.controller.records import AccessControlEntryRecord
 from flowlog.broker.embedded import Broker
 from flowlog.broker.security.principal_rules import PrincipalRules
 from flowlog.client.settings import ClientSettings
@@ -69,6 +72,37 @@ async def test_a_requested_certificate_is_optional(serve, keys) -> None:
         assert await principal_of(server, keys, None) == "User:ANONYMOUS"
         context = with_certificate(keys, keys.authority.issue("alice"))
         assert await principal_of(server, keys, context) == "User:CN=alice"
+
+
+async def test_a_denied_node_is_locked_out_and_the_others_stay(serve, keys) -> None:
+    def entry(principal, host="*", permission=Permission.DENY):
+        fields = Resource.CLUSTER, "kafka-cluster", Pattern.LITERAL, principal, host
+        return AccessControlEntryRecord(uuid4(), *fields, Operation.ALL, permission)
+
+    removed, kept = (with_certificate(keys, keys.authority.issue(f"node{n}")) for n in (4, 1))
+    async with serve(
+        "SSL",
+        authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        ssl_principal_mapping_rules="RULE:^CN=node[0-9]+$/CN=node/,DEFAULT",
+        super_users="User:CN=node",
+    ) as server:
+        async with (
+            await connect(server.bootstrap, keys, removed) as open_before,
+            await connect(server.bootstrap, keys, kept) as other,
+        ):
+            await metadata(open_before)
+            entries = [
+                *(entry(name) for name in ("User:CN=node4", "User:*", "User:CN=node")),
+                entry("User:CN=node1", "192.0.2.1"),
+                entry("User:CN=node1", permission=Permission.ALLOW),
+            ]
+            await server.node.controller.change(lambda _: entries)
+            with pytest.raises(REFUSED):
+                await metadata(open_before)
+            await metadata(other)
+        with pytest.raises(REFUSED):
+            await principal_of(server, keys, removed)
+        assert await principal_of(server, keys, kept) == "User:CN=node"
 
 
 async def test_a_subject_that_no_rule_matches_is_refused(serve, keys, caplog) -> None:
