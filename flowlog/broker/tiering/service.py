@@ -159,9 +159,9 @@ class Tiering:
             try:
                 if must_sweep or anyio.current_time() >= next_check_s:
                     await remote.check_owner()
-                    await remote.check_conditions()
                     next_check_s = anyio.current_time() + remote.interval_s
                 await self._record_store()
+                await remote.check_conditions()
                 if must_sweep:
                     await self._delete_removed_topics()
                     sweeps.note_sweep()
