@@ -26,6 +26,7 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.admin.features import FeatureAdmin
 from flowlog.broker.admin.quotas import QuotaAdmin
 from flowlog.broker.admin.topics import TopicAdmin
+from flowlog.broker.background_tasks import retrying
 from flowlog.broker.cluster.joining import find_cluster
 from flowlog.broker.cluster.transactions import ClusterGate
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -33,6 +34,7 @@ from flowlog.broker.config.keys import INT_MAX
 from flowlog.broker.config.listeners import ListenerConfig
 from flowlog.broker.connection import Connection
 from flowlog.broker.controller.records import (
+    AccessControlEntryRecord,
     ClientQuotaRecord,
     MetadataRecord,
     PartitionChangeRecord,
@@ -41,6 +43,7 @@ from flowlog.broker.controller.records import (
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
+from flowlog.broker.coordinators.internal_topics import shrink_former_segments
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.maintenance.housekeeping import Housekeeping
@@ -161,6 +164,12 @@ class BrokerServer:
     def has_current_metadata(self) -> bool:
         return self._cluster is None or not self._cluster.is_outdated
 
+    def locks_out(self, *, subject: str, user: str, host: str) -> bool:
+        authorizer = self._services.authorizer
+        return authorizer is not None and authorizer.locks_out(
+            subject=subject, user=user, host=host
+        )
+
     async def _start(self, stack: AsyncExitStack) -> None:
         self._listeners = OpenListeners(self.config, self, self._clock)
         self._initial_users = read_initial_users(self.config)
@@ -198,12 +207,13 @@ class BrokerServer:
             assert self._coordinators is not None
             self._tasks.start_soon(self._coordinators.run)
         self._tasks.start_soon(self._coordinators.load_all)
+        self._tasks.start_soon(shrink_former_segments, node.controller, self.config)
         housekeeping = Housekeeping(node, self._connections, self._request_memory, self._clock)
         self._tasks.start_soon(housekeeping.run)
         if tiering is not None:
             self._tasks.start_soon(tiering.run)
         if self.config.boolean("log.cleaner.enable"):
-            self._tasks.start_soon(LogCleaner(node, self._clock).run)
+            self._tasks.start_soon(retrying, LogCleaner(node, self._clock).run)
         if self._cluster is not None:
             await self._cluster.wait_serving()
 
@@ -383,6 +393,10 @@ class BrokerServer:
             for connection in tuple(self._connections):
                 if connection.login is not None:
                     connection.login.end_if_removed(removed)
+        if any(isinstance(one, AccessControlEntryRecord) for one in records):
+            for connection in tuple(self._connections):
+                if connection.login is not None:
+                    connection.login.end_if_denied()
 
     async def _on_metadata(self, records: Sequence[MetadataRecord]) -> None:
         if any(isinstance(record, ClientQuotaRecord) for record in records):
@@ -405,7 +419,7 @@ class BrokerServer:
                 case RemoveTopicRecord(topic_id=topic_id):
                     name = image.removed_topics[topic_id]
                     coordinators.topic_removed(name)
-                    self._tasks.start_soon(coordinators.topic_deleted, name, topic_id)
+                    self._tasks.start_soon(retrying, coordinators.topic_deleted, name, topic_id)
 
     async def _stop_serving(self) -> None:
         """Stop listening, finish the requests in progress, then close every connection."""
