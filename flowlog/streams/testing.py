@@ -93,7 +93,7 @@ class TopologyTestDriver:
         self._attach()
         has_cron = any(node.is_clock for _, node in self._worker.topology.stores())
         # A cron stores the time of its first start. A backfill has to find that nothing came before.
-        if has_cron or any(task.backfills.pending for task in self._worker.running().values()):
+        if has_cron or any(task.shares.is_filling for task in self._worker.running().values()):
             self._worker.run()
         return self
 

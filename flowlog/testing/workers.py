@@ -355,8 +355,8 @@ class WorkerSimulation:
         sessions = self.sessions()
         if any(session.tasks.restoring_jobs() for session in sessions):
             return "a task is being restored"
-        if any(session.eraser.is_busy for session in sessions):
-            return "a key is being erased"
+        if jobs := [name for session in sessions for name in session.scheduler.unfinished()]:
+            return f"{jobs[0]} is in progress"
         if any(one.transaction for one in self.cluster.producers.values()):
             return "a transaction is open"
         if any(x.state == "retrying" for w in self._workers() for x in w.connectors.statuses()):
@@ -367,8 +367,6 @@ class WorkerSimulation:
         topics = sessions[0].topology.source_topics()
         if len(parts) < sum(len(self.cluster.topics[name]) for name in topics):
             return "a partition has no task"
-        if any(x.walker.has_work(task) for x in sessions for task in x.tasks.running.values()):
-            return "a task walks over its rows"
         tasks = (task for session in sessions for task in session.tasks.running.values())
         busy = (task for task in tasks if task.is_dirty or not task.inputs.is_idle)
         return next((f"task {task.id} has work" for task in busy), "")

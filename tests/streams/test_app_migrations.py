@@ -11,7 +11,7 @@ from flowlog.streams.control.change_plan import doubts
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.reset import FROM_START, plan_reset, survey_reset
 from flowlog.streams.control.state_changes import unreadable_history
-from flowlog.streams.runtime.tasks import stored_rows
+from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.due_walks import due_migrations
@@ -25,7 +25,7 @@ CENTS = {key: Cents(100 * n) for key, n in ORDERS.items()}
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
-    monkeypatch.setattr(stored_rows, "BATCH_ROWS", 3)
+    monkeypatch.setattr(scans, "BATCH_ROWS", 3)
 
 
 def order(t):
@@ -159,7 +159,7 @@ def test_a_walk_resumes_exactly_from_each_cursor():
     keys = sorted(b"k" * n + tail for n in (0, 95, 96, 97, 300) for tail in (b"", b"a", b"z"))
     store.write([(key, b"") for key in keys], StorePosition())
     for _ in keys:
-        scan = stored_rows.RowScan(store, cursor)
+        scan = scans.RowScan(store, cursor)
         seen += [key for key, _ in scan.batch(lambda: False)]
         cursor = scan.cursor
     assert seen == keys

@@ -165,12 +165,13 @@ def test_a_task_that_starts_reads_the_log_to_its_end_before_it_replays():
         shop.broken = set()
         worker, session = t._worker, t._worker.session
         AppLetters(worker.admin, shop.app.name, worker.topology).ask(t.dead_letters(), "waiting")
-        for _ in range(2):
-            session.replays.read_now()
-            session.replays.run(worker.running().values())
+        session.scheduler.catch_up(worker.cluster.topics)
+        worker.work(0)
         worker.commit()
+        assert t.table(shop.seen)["o1"] == 1
         session.committer.roll_back()  # New tasks, and the outcome is not read yet.
-        session.replays.run(worker.running().values())
+        session.scheduler.poll(worker.running().values())
+        session.scheduler.run(worker.running().values, worker.commit)
         worker.run()
         assert t.table(shop.seen)["o1"] == 1
 

@@ -14,8 +14,8 @@ from unittest.mock import patch
 
 import flowlog as fl
 from benchmarks.streams.programs.model import Bid
+from flowlog.streams.runtime.jobs.migration import RowWalks
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
-from flowlog.streams.runtime.tasks.walks import RowWalks
 
 _began: dict[str, tuple[float, float]] = {}
 

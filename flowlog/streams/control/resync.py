@@ -5,7 +5,7 @@
     wait_for_resyncs(admin, app, requests, pause)
 
 `app` is the application id, with its version. A request waits in the log until that version is live and
-has workers. The tasks do the writing, so that a row never overtakes a newer update; see `tasks.resyncs`.
+has workers. The tasks do the writing, so that a row never overtakes a newer update; see `jobs.resync`.
 """
 
 from __future__ import annotations
@@ -69,10 +69,14 @@ def request_resyncs(
 
 
 def unfinished_partitions(
-    admin: Admin, app: str, request: Resync, step: ResyncStep = ResyncStep.DONE
+    admin: Admin,
+    app: str,
+    request: Resync,
+    step: ResyncStep = ResyncStep.DONE,
+    commits: Mapping[TopicPart, TaskPosition] | None = None,
 ) -> list[int]:
     """The partitions of the table whose tasks have not committed this step of a stored request."""
-    positions = last_positions(admin.positions(app), request.table)
+    positions = last_positions(admin.positions(app) if commits is None else commits, request.table)
     goal = request.number, step
     behind = [n for n, one in positions.items() if (one.resync.number, one.resync.step) < goal]
     parts = admin.partitions([changelog_topic(app, request.table)])

@@ -37,16 +37,10 @@ class LockstepLoop(TaskLoop):
             return self._steps.check_wait_s()
         if self.holds_commits:
             return inf
-        if self._eraser.is_busy or any(task.waits_for_erasure for task in tasks):
+        if self._has_more_work or self._scheduler.is_busy or any(map(_has_work, tasks)):
+            return 0.0
+        if self._scheduler.unfinished():
             return self.begin_pause()
-        if self._has_more_work or any(t.is_dirty or t.wall_timers.may_be_due for t in tasks):
-            return 0.0
-        if self._is_indexing:
-            return 0.0
-        if any(map(self._walker.has_work, tasks)):
-            return 0.0 if self._walker.is_busy else self.begin_pause()
-        if any(task.backfills.pending or task.history.ends for task in tasks):
-            return 0.0 if self._backfiller.is_reading else self.begin_pause()
         if any((time := task.progress.upstream.time) and time.is_any_settling for task in tasks):
             return self.begin_pause()
         paused_s, paused_ms = self._paused_at
@@ -75,11 +69,14 @@ class LockstepLoop(TaskLoop):
         return 0.0
 
     def _tasks_to_run(self) -> list[Task]:
-        """No writer waits for its readers: they run on this thread too."""
         if self.turns_left <= 0:
             return []
         self.turns_left -= 1
-        tasks = [task for task in self._tasks.running.values() if not task.walks.holds_input]
+        return super()._tasks_to_run()
+
+    def _free_tasks(self) -> list[Task]:
+        """No writer waits for its readers: they run on this thread too."""
+        tasks = list(self._tasks.running.values())
         if self.holds_commits or all(task.is_loaded for task in tasks):
             return tasks
         return [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
@@ -95,7 +92,7 @@ class LockstepLoop(TaskLoop):
         if self.holds_commits:
             return
         for task in self._tasks.running.values():
-            if not (task.calls.is_waiting or task.walks.holds_input):
+            if not (task.calls.is_waiting or task.shares.holds_time):
                 task.progress.note_idle()
             self._has_more_work |= task.is_dirty and not task.is_loaded  # Queries wait for that.
         self._committer.commit()
@@ -103,3 +100,7 @@ class LockstepLoop(TaskLoop):
     def _roll_back(self, error: FlowlogError) -> None:
         """No table moves and no commit is refused here, so the same error would come again."""
         raise error
+
+
+def _has_work(task: Task) -> bool:
+    return task.is_dirty or (task.wall_timers.may_be_due and not task.shares.holds_input)

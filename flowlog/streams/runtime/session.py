@@ -22,6 +22,10 @@ from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.calls.call_rate import share_of
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import Snapshots
+from flowlog.streams.runtime.jobs.barrier import Barriers
+from flowlog.streams.runtime.jobs.job import JobTools
+from flowlog.streams.runtime.jobs.scheduler import JobTable, Scheduler
+from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
@@ -34,16 +38,12 @@ from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.stored.erased_keys import ErasedKeys
 
-from .backfiller import Backfiller
 from .commit_check import CommitsLostError
 from .committer import Committer
-from .eraser import Eraser
 from .intake import Intake
 from .links import Links
 from .lockstep_loop import LockstepLoop
 from .membership import Membership
-from .replays import Replays
-from .row_walker import RowWalker
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
@@ -70,6 +70,7 @@ class SessionOptions:
     is_lockstep: bool = False
     open_calls: Callable[[Clock], CallPool] = CallPool
     connectors: Connectors | None = None
+    jobs: JobTable = field(default_factory=lambda: JOBS)
 
 
 class Session:
@@ -177,7 +178,12 @@ class Session:
             around, topics.find_definition, topics.cluster_id, settings.option, topics.definition
         )
         tasks = self.tasks = TaskSet(
-            around, options.open_store, restorer, check, reads_from_start=settings.reads_from_start
+            around,
+            options.open_store,
+            restorer,
+            check,
+            lambda task, last: self.scheduler.join(task, last),
+            reads_from_start=settings.reads_from_start,
         )
         stack.callback(tasks.drop)
         runner.share_of = partial(share_of, topology, links.topics.counts, tasks.running)
@@ -191,10 +197,16 @@ class Session:
         steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
             tasks.waits_to_settle, steps.pace = False, OneByOne()
-        self.replays = stack.enter_context(closing(Replays(transport, links, steps)))
-        self.walker = stack.enter_context(closing(RowWalker(links, steps, options.open_store)))
+        tools = JobTools(
+            transport=transport,
+            links=links,
+            around=around,
+            steps=steps,
+            open_store=options.open_store,
+            barriers=Barriers(links),
+        )
+        self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
         self.committer = Committer(links, tasks, intake, steps, polls)
-        self.eraser = stack.enter_context(closing(Eraser(links, steps, around)))
         self.membership = Membership(links, tasks, intake, self.committer, polls)
         self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
             links,
@@ -203,12 +215,9 @@ class Session:
             membership=self.membership,
             intake=intake,
             steps=steps,
-            eraser=self.eraser,
             timekeeper=Timekeeper(links, tasks, steps, polls),
             committer=self.committer,
-            backfiller=stack.enter_context(closing(Backfiller(links, steps))),
-            replays=self.replays,
-            walker=self.walker,
+            scheduler=self.scheduler,
             commit_interval_s=options.commit_interval_ms / 1000,
         )
 

@@ -47,8 +47,6 @@ class StepRunner:
 
     def process(self, task: Task) -> int:
         """Start async calls ahead, and process a task's next batch; return its size."""
-        if task.backfills.holds_input:
-            return 0
         calls = task.calls
         if calls.look_aheads and not task.inputs.is_loading:
             with self.calling(task):

@@ -1,4 +1,4 @@
-"""A worker's loop: poll, process, and commit when it is time. It starts no threads."""
+"""A worker's loop: poll, work, maintain, commit. It starts no threads."""
 
 from __future__ import annotations
 
@@ -8,20 +8,16 @@ from typing import Final
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.ports import BATCH_RECORDS, Polled
+from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.topology.batch_plan import plan_batches
 
-from .backfiller import Backfiller
 from .committer import REDONE, Committer
-from .eraser import Eraser
-from .history_watch import HistoryWatch
 from .intake import Intake
 from .links import Links
 from .membership import Membership
-from .replays import Replays
-from .row_walker import RowWalker
 from .step_runner import StepRunner
 from .timekeeper import Timekeeper
 
@@ -33,7 +29,6 @@ TURNOVER_ROWS: Final = 10_000
 """A row that expires before its first commit is never written. So on a backlog the commit waits
 for `TURNOVER_COMMIT_S` once so many rows have expired, or for `DIRTY_KEYS_MAX` rows that have not."""
 DIRTY_KEYS_MAX: Final = 100_000
-ERASURE_COMMITS: Final = 3
 IDLE_POLL_S: Final = 0.1
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
@@ -55,11 +50,8 @@ class TaskLoop:
         intake: Intake,
         steps: StepRunner,
         timekeeper: Timekeeper,
-        eraser: Eraser,
         committer: Committer,
-        backfiller: Backfiller,
-        replays: Replays,
-        walker: RowWalker,
+        scheduler: Scheduler,
         commit_interval_s: float,
     ) -> None:
         self._links = links
@@ -70,12 +62,8 @@ class TaskLoop:
         self._intake = intake
         self._steps = steps
         self._timekeeper = timekeeper
-        self._eraser = eraser
         self._committer = committer
-        self._backfiller = backfiller
-        self._histories = HistoryWatch(links)
-        self._replays = replays
-        self._walker = walker
+        self._scheduler = scheduler
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         stages = (one for part in links.topics.topology.sub_topologies for one in part.stages)
@@ -88,8 +76,6 @@ class TaskLoop:
         ]
         self._poll_records = max([JOIN_POLL_RECORDS if has_joins else POLL_RECORDS, *wanted])
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
-        self._has_indexes = any(node.indexes for _, node in links.topics.topology.stores())
-        self._is_indexing = False
         self._next_turn: Task | None = None
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
@@ -105,23 +91,10 @@ class TaskLoop:
         """
         polled, is_behind = self._poll()
         try:
-            self._membership.raise_restart()
-            self._committer.maybe_announce()
-            self._intake.deliver(polled, self._clock.monotonic_s())
-            self._erase()
-            self._backfiller.read(self._tasks.running.values(), self._timekeeper.free_tasks)
-            if self._replays.has_requests:
-                self._replays.run(self._tasks_to_run())
+            self._take(polled)
             self._work()
-            self._backfiller.follow(self._tasks.running.values())
-            self._histories.follow(self._tasks.running.values())
-            self._intake.maybe_resume(is_busy=self._has_more_work)
-            self._check_time()
+            self._maintain()
             self._maybe_commit(is_behind=is_behind)
-            if self._walker.run(self._tasks.running.values()):
-                self._commit()
-            if self._has_indexes:
-                self._build_indexes()
         except REDONE as error:
             self._roll_back(error)
 
@@ -147,24 +120,15 @@ class TaskLoop:
         self._restorer.has_busy_tasks = is_behind
         return polled, is_behind
 
-    def _erase(self) -> None:
-        """A task commits its work so far, and then its step in an erasure."""
-        for _ in range(ERASURE_COMMITS):
-            if not self._eraser.run(self._tasks.running.values()):
-                return
-            self._commit()
-
-    def _build_indexes(self) -> None:
-        """One step for each store, until one has more to do. Input is processed between the steps."""
-        stores = (store for task in self._tasks.running.values() for store in task.stores.values())
-        self._is_indexing = False
-        for store in stores:
-            if store.indexes and not self._is_indexing:
-                store.indexes.build(self._clock.monotonic_s())
-                self._is_indexing = store.indexes.is_building
+    def _take(self, polled: Polled) -> None:
+        """Hand the tasks their messages, and let the jobs learn what is new."""
+        self._membership.raise_restart()
+        self._committer.maybe_announce()
+        self._intake.deliver(polled, self._clock.monotonic_s())
+        self._scheduler.poll(self._tasks.running.values())
 
     def _poll_wait_s(self) -> float:
-        if self._backfiller.is_reading or self._walker.is_busy or self._is_indexing:
+        if self._scheduler.is_busy:
             return 0.0
         tasks = self._tasks.running.values()
         wait_s = min(self._timekeeper.wait_s, IDLE_POLL_S)
@@ -201,6 +165,9 @@ class TaskLoop:
         return tasks[at:] + tasks[:at]
 
     def _tasks_to_run(self) -> list[Task]:
+        return [task for task in self._free_tasks() if not task.shares.holds_input]
+
+    def _free_tasks(self) -> list[Task]:
         """The running tasks, except those that must wait for others.
 
         A step that queries a local table that is still loading would deadlock, because loading
@@ -210,6 +177,12 @@ class TaskLoop:
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in running):
             tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
         return tasks
+
+    def _maintain(self) -> None:
+        """Let the jobs take their steps, and do what the passing of time makes due."""
+        self._scheduler.run(self._free_tasks, self._commit)
+        self._intake.maybe_resume(is_busy=self._has_more_work)
+        self._check_time()
 
     def _check_time(self) -> None:
         self._timekeeper.maybe_check(self._clock.monotonic_s())

@@ -44,7 +44,7 @@ class Timekeeper:
         return any(task.progress.marks.is_waking for task in self._tasks.running.values())
 
     def free_tasks(self) -> list[Task]:
-        """The running tasks, except those that must wait for their readers, or walk over their rows.
+        """The running tasks, except those that must wait for their readers.
 
         Writers of a repartition topic should not get too far ahead of each other, and one that was
         idle first commits a mark.
@@ -56,8 +56,7 @@ class Timekeeper:
             for topic in task.inputs.crowded()
             for writer in task.progress.upstream.writers_ahead(topic)
         }
-        free = (task for task in tasks if not task.walks.holds_input)
-        return [t for t in free if t.id not in ahead and not t.progress.marks.is_waking]
+        return [t for t in tasks if t.id not in ahead and not t.progress.marks.is_waking]
 
     def maybe_tick(self, now_s: float, commit_interval_s: float) -> None:
         """Called before the worker decides whether to commit."""
@@ -73,9 +72,9 @@ class Timekeeper:
         self._next_check_s = now_s + TIMING.check_s
         guard, running = self._links.guard, self._tasks.running
         for task in running.values():
-            if task.walks.holds_input:
+            if task.shares.holds_time:
                 task.progress.note_alive()
-        tasks = [t for t in running.values() if not (t.calls.is_waiting or t.walks.holds_input)]
+        tasks = [t for t in running.values() if not (t.calls.is_waiting or t.shares.holds_time)]
         is_restoring = bool(self._tasks.restoring_jobs()) or len(tasks) < len(running)
         if not guard.drain_request:  # Then idle tasks leave their input unread.
             self._idle_writers.maybe_check(running, now_s)
@@ -90,8 +89,7 @@ class Timekeeper:
             if task.calls.is_ahead:
                 task.progress.note_alive()
             self._check(task, now_s, conditions)
-            # A new version must close the windows of a history before it may write results.
-            if guard.drain_request and not (task.calls.is_waiting or task.history.is_holding):
+            if guard.drain_request and not (task.calls.is_waiting or task.shares.holds_handover):
                 with self._steps.calling(task):
                     if guard.hand_over(task):
                         task.progress.finish(guard.drain_request, now_s)

@@ -119,6 +119,10 @@ class StoreIndexes:
     def is_building(self) -> bool:
         return any(one.next_row is not None for one in self._progress.values())
 
+    def is_due(self, now_s: float) -> bool:
+        has_failures = any(one.failure_count for one in self._progress.values())
+        return self.is_building or (has_failures and now_s >= self._retry_s)
+
     def changes_for(self, changes: Collection[Change], position: StorePosition) -> Iterable[Change]:
         rows = dict(changes)
         found = [self._entry_changes(indexer, rows) for indexer in self._indexers if rows]

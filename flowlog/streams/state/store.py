@@ -75,6 +75,10 @@ class IndexKeeper(Protocol):
         """Index a bounded number of such rows. Now and then, try failed rows again."""
         ...
 
+    def is_due(self, now_s: float) -> bool:
+        """Whether `build` has something to do."""
+        ...
+
     def changes_for(self, changes: Collection[Change], position: StorePosition) -> Iterable[Change]:
         """What a write must change in the key space of the indexes."""
         ...

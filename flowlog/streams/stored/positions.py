@@ -29,7 +29,7 @@ NOTHING_READ: Final = "flowlog: nothing read yet"
 
 
 class Backfill(msgspec.Struct, frozen=True, array_like=True):
-    """The records of a topic that new tables still lack; see `tasks.backfills`.
+    """The records of a topic that new tables still lack; see `jobs.backfill_ranges`.
 
     targets: the names of these tables, or of the repartition topics before them, or of sinks' topics.
         An aggregate is the target of the records that a repartitioning has left behind.
@@ -64,7 +64,7 @@ class RowCursor(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowWalk(msgspec.Struct, frozen=True, array_like=True):
-    """A walk over a table's rows that a task owes; see `tasks.walks`.
+    """A walk over a table's rows that a task owes; see `jobs.migration`.
 
     migration: the id of the first migration that the rows need; or else
     targets: the `target_name`s of the steps that get the rows.

@@ -1,4 +1,4 @@
-"""Which tasks wait for the sources with `history=True`; see `runtime.tasks.history_hold`."""
+"""Which tasks wait for the sources with `history=True`; see `runtime.jobs.history`."""
 
 from __future__ import annotations
 

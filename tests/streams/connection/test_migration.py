@@ -8,7 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.runtime.tasks import stored_rows
+from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.stored.versions import Versions
 from tests.streams.simulation.test_switches import refused
 from tests.streams.spending import Cents, Euros, amount, spending, to_cents
@@ -16,7 +16,7 @@ from tests.streams.spending import Cents, Euros, amount, spending, to_cents
 
 @pytest.mark.thorough
 def test_caught_up_waits_for_a_migration_and_the_backfills(flowlog_broker, tmp_path, monkeypatch):
-    monkeypatch.setattr(stored_rows, "BATCH_ROWS", 10)
+    monkeypatch.setattr(scans, "BATCH_ROWS", 10)
     old, (new, spent) = spending(Euros, prefix="mig-")[0], spending(Cents, to_cents, prefix="mig-")
     spent.to(fl.io.sql(f"sqlite:///{tmp_path}/db", table="spent"), backfill=True)
     sizes = spent.group_by(amount, name="by-size").count(name="sizes", backfill=True)

@@ -6,7 +6,7 @@ from tests.streams.simulation.planted import Bug
 BUGS = {
     "a migration leaves the old rows in the changelog": (
         "migrate",
-        Bug("runtime.tasks.walks:RowWalks._migrate", "flushed.changelog +=", "_ ="),
+        Bug("runtime.jobs.migration:RowWalks._migrate", "flushed.changelog +=", "_ ="),
     ),
     "an index is kept although its function has changed": (
         "backfill_derived_table",
@@ -14,11 +14,11 @@ BUGS = {
     ),
     "a derived table's backfill skips a row": (
         "backfill_derived_table",
-        Bug("runtime.tasks.walks:RowWalks._fill", "for one in due]", "for one in due][1:]"),
+        Bug("runtime.jobs.migration:RowWalks._fill", "for one in due]", "for one in due][1:]"),
     ),
     "a switch does not delete the rows that are gone from a sink": (
         "rebuild",
-        Bug("runtime.tasks.resyncs:TaskResync._is_gone", "return True", "return False"),
+        Bug("runtime.jobs.resync:TaskResync._is_gone", "return True", "return False"),
     ),
     "a kept table lacks the rows that were written during the build": (
         "rebuild_table",
@@ -30,11 +30,11 @@ BUGS = {
     ),
     "a replay repeats what a backfill has read": (
         "backfill_window",
-        Bug("runtime.tasks.replayer:Replayer._replay", "filled=filled", "filled=()"),
+        Bug("runtime.jobs.replayer:Replayer._replay", "filled=filled", "filled=()"),
     ),
     "windows close before a history has ended": (
         "load_history",
-        Bug("runtime.tasks.history_hold:HistoryHold.__init__", "name, False", "name, True"),
+        Bug("runtime.jobs.history:HistoryHold.__init__", "name, False", "name, True"),
     ),
     "a sink ignores that its target has records which the broker has lost": (
         "restore_broker",

@@ -78,7 +78,7 @@ class World:
             self.step()
             tasks = self.tasks()
             count = PARTITIONS * len(self.app.topology().sub_topologies)
-            is_busy = (t.backfills.pending or t.is_dirty or not t.inputs.is_idle for t in tasks)
+            is_busy = (t.shares.is_filling or t.is_dirty or not t.inputs.is_idle for t in tasks)
             if len(tasks) == count and not any(is_busy) and not self._has_unread():
                 return
         raise AssertionError("the app does not come to rest")
@@ -266,7 +266,7 @@ def test_the_earlier_code_can_go_on_and_the_half_table_is_refused_afterwards():
 
 
 def test_a_new_app_reads_nothing_twice(monkeypatch):
-    monkeypatch.setattr("flowlog.streams.runtime.backfiller.Backfiller._assign", None)
+    monkeypatch.setattr("flowlog.streams.runtime.jobs.backfill.BackfillJob._assign", None)
     app = fl.App("shop")
     numbers = app.topic("numbers", value=int)
     counts = numbers.count(name="counts", backfill=True)

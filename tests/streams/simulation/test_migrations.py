@@ -8,7 +8,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.tasks import stored_rows
+from flowlog.streams.runtime.jobs import scans
+from flowlog.streams.runtime.jobs.migration import RowWalks
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 from tests.streams.spending import Cents, Euros, amount, spending, to_cents
@@ -23,7 +24,7 @@ SEEDS = [
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
-    monkeypatch.setattr(stored_rows, "BATCH_ROWS", 1)
+    monkeypatch.setattr(scans, "BATCH_ROWS", 1)
 
 
 def order(simulation):
@@ -48,7 +49,9 @@ def disturb_walks(simulation):
 
     def dies_at(point):
         tasks = (task for one in simulation.sessions() for task in one.tasks.running.values())
-        is_walking = any(walk.cursor.count for task in tasks for walk in task.walks.pending)
+        is_walking = any(
+            walk.cursor.count for task in tasks for walk in task.shares.of(RowWalks).pending
+        )
         if dies := is_walking and len(deaths) < 3 and simulation.random.random() < 0.1:
             deaths.append(point)
             simulation.plan(1, lambda: simulation.start_workers(2))

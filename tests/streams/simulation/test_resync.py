@@ -7,7 +7,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.resync import plan_corrections, request_resyncs, wait_for_resyncs
-from flowlog.streams.runtime.tasks import stored_rows
+from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.testing.workers import Faults, WorkerSimulation
 
@@ -17,7 +17,7 @@ RECORDS = [(b"k%d" % (n % 7), b"%d" % n, 10_000 + 300 * n) for n in range(20)]
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
-    monkeypatch.setattr(stored_rows, "BATCH_ROWS", 2)
+    monkeypatch.setattr(scans, "BATCH_ROWS", 2)
 
 
 def counts(name, *, without=(), partitions=None, **options):
@@ -123,9 +123,7 @@ def test_a_correction_has_only_what_differs(options):
 
 
 def test_a_key_that_moves_to_another_task_stays_in_the_output(monkeypatch):
-    monkeypatch.setattr(
-        stored_rows, "BATCH_ROWS", 1
-    )  # Some tasks end their deletes long before others.
+    monkeypatch.setattr(scans, "BATCH_ROWS", 1)  # Some tasks end their deletes long before others.
     before, after, corrections = corrected(
         counts("a"), counts("b", without={0, 7, 14}, partitions=7)
     )

@@ -32,7 +32,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.names import dlq_topic, erasure_topic, replay_topic, resync_topic
+from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
@@ -104,7 +104,6 @@ class LockstepWorker:
         self.tables = LocalTables(self)
         self._app = _App(topology.app, topology, partitions)
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
-        self._replay_news: object = None
         self._transport = _Transport(self.cluster)
         self._transport.machine.fetch_limit = lambda limit: ALL
         self.admin = self._transport.open_admin()
@@ -198,18 +197,14 @@ class LockstepWorker:
         """
         if self.session is None:
             return
-        if resync_topic(self.topology.app) in self.cluster.topics:
-            self.session.walker.requests.read()
-        if erasure_topic(self.topology.app) in self.cluster.topics:
-            self.session.eraser.log.read()
+        self.session.scheduler.catch_up(self.cluster.topics)
         while True:
             loop = self._step(self.session, holds_commits=not commit)
             if commit and self._has_unread_input(self.session):
                 continue
-            if (pause_s := loop.next_pause_s()) != inf:
-                self._clock.advance(pause_s)
-            elif not self._has_replay_news(self.session):
+            if (pause_s := loop.next_pause_s()) == inf:
                 return
+            self._clock.advance(pause_s)
 
     def run_beside_command(self) -> None:
         """Do what can be done without a pause. Unlike `run`, it waits for no input that is held back."""
@@ -334,12 +329,6 @@ class LockstepWorker:
             yield
         finally:
             session.links.input.resume(parts)
-
-    def _has_replay_news(self, session: Session) -> bool:
-        if replay_topic(self.topology.app) not in self.cluster.topics:
-            return False
-        before, self._replay_news = self._replay_news, (session, session.replays.read_now())
-        return self._replay_news != before
 
     def _has_unread_input(self, session: Session) -> bool:
         topics = self.cluster.topics

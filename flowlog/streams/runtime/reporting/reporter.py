@@ -133,7 +133,7 @@ def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
 
 
 def _running(task: Task, counts: TaskCounts) -> TaskReport:
-    state: TaskState = "backfilling" if task.backfills.pending or task.walks.pending else "running"
+    state: TaskState = "backfilling" if task.shares.is_filling else "running"
     reason, text = _wait_of(task)
     return TaskReport(
         str(task.id),

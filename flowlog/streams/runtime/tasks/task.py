@@ -11,14 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.dead_letters import Letter, State
 from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.refusals import kept_table_queried
-from flowlog.streams.runtime.steps.old_records import take_eras
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
@@ -31,13 +29,10 @@ from flowlog.streams.topology.row_paths import compile_rows
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId
 
-from .backfills import Backfills
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
-from .history_hold import HistoryHold
-from .replayer import Replayer
+from .shares import JoinJobs, Shares
 from .time_checks import TimeChecks
-from .walks import RowWalks
 from .wall_timers import WallTimers
 
 ALL: Final = 2**31
@@ -57,6 +52,7 @@ class Task:
         offsets: Mapping[str, int],
         topics: Collection[str],
         placement_check: PlacementCheck,
+        join_jobs: JoinJobs,
         tasks: Iterable[Task] = (),
     ) -> None:
         """Build the task on its stores.
@@ -74,15 +70,14 @@ class Task:
         self.stores = dict(stores)
         self.topics = tuple(topics)
         self.committed_offsets = dict(offsets)
-        self.history = HistoryHold(topology, sub_topology, position)
-        self.backfills = Backfills(self, around, position, self._time_arguments)
+        self.shares = Shares(self, join_jobs(self, position))
         self.pipeline = Pipeline(
             around,
             sub_topology,
             partition,
             stores=self.stores,
             stream_time_ms=position.stream_time_ms,
-            held_times=self.held_times(),
+            held_times=self.shares.held_times,
             expects_records=self.expects_records,
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
@@ -92,12 +87,7 @@ class Task:
             if node.mirrors_topic:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
-        self.erasure = position.erasure
-        self.waits_for_erasure = bool(position.erasure.number or around.erased.requests)
-        """Whether it must take no input; see `Eraser`."""
-        self._erased = around.erased
         self.record_count = 0
-        self.resync = position.resync
         self._topology = topology
         self._topic_ids = around.topic_ids
         plan = plan_progress(topology, self.id, topics, around.partition_counts)
@@ -123,12 +113,8 @@ class Task:
         self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
-        self.pipeline.bind(self._time_arguments)
-        self.backfills.note_change()
-        self.walks = RowWalks(self, position.walks)
-        self._replayer = Replayer(
-            topology, around.partition_counts, self.pipeline, self._time_arguments, self.backfills
-        )
+        self.pipeline.bind(self.time_arguments)
+        self.shares.start()
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
         )
@@ -149,18 +135,7 @@ class Task:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
         if any(node.has_store and node.name == table for node in self._topology.off):
             raise kept_table_queried(table)
-        return (
-            self.is_loaded
-            and table not in self.backfills.incomplete
-            and table not in self.walks.incomplete
-        )
-
-    def held_times(self) -> dict[Node, int]:
-        """The steps whose time is behind the task's, because earlier records are still to come."""
-        if not self.history.is_holding:
-            return self.backfills.held_times()
-        stores = self.sub_topology.stores
-        return {node: -1 for node in stores if node.depends_on_time or node.window_of_rows}
+        return self.is_loaded and table not in self.shares.incomplete
 
     # Work
 
@@ -168,9 +143,7 @@ class Task:
         """Buffer fetched messages, except those that it has received before."""
         if messages := self.progress.inputs[topic].only_new(messages):
             self._placement_check.sample(topic, self.partition, messages)
-            if (self.erasure.number or self._erased.requests) and topic not in self.external_topics:
-                messages = take_eras(messages)
-            self.progress.add(topic, messages, now_s)
+            self.progress.add(topic, self.shares.receive(topic, messages), now_s)
 
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
@@ -190,7 +163,7 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if self.waits_for_erasure:
+        if self.shares.holds_input:
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
@@ -202,11 +175,6 @@ class Task:
                 count += more
             self.pipeline.process_stages()
         return count
-
-    def replay(self, letter: Letter, request: int) -> State:
-        """Between two batches; see `Replayer.run`."""
-        self._is_dirty = True
-        return self._replayer.run(letter, request, self.wall_clock())
 
     def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""
@@ -228,7 +196,7 @@ class Task:
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
         for step in self.sub_topology.stages:
-            if step.node.name in tables and not self.held_times():
+            if step.node.name in tables and not self.shares.held_times:
                 time_ms = self.pipeline.held_until_ms(step.node)
                 if time_ms is not None and self.times.may_close(step.node, time_ms):
                     self.progress.advance_to(time_ms + (step.delay_ms or 0))
@@ -242,10 +210,14 @@ class Task:
         return self._is_dirty or self.progress.needs_commit
 
     @property
+    def is_between_batches(self) -> bool:
+        """Whether it could take a batch now: it neither waits for async calls nor owes a commit."""
+        return not (self.calls.is_waiting or self.calls.owes_commit or self.pipeline.is_flushing)
+
+    @property
     def is_at_commit(self) -> bool:
         """Whether it has done nothing since its last commit, so that its stores are current."""
-        is_busy = self.calls.is_waiting or self.calls.owes_commit or self.pipeline.is_flushing
-        return not (is_busy or self.is_dirty)
+        return self.is_between_batches and not self.is_dirty
 
     def flush(self) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
@@ -283,20 +255,14 @@ class Task:
             },
             placement=self._topology.placement.number,
             loading=self.inputs.loading,
-            backfills=tuple(self.backfills.pending),
-            backfilled=self.backfills.ranges,
-            sinks=self.backfills.sinks,
-            histories=dict(self.history.passed),
             sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
             first_times=self.times.first_times(),
             owner=owner,
-            erasure=self.erasure,
             producer=producer,
             finished=progress.finished,
             is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,
             member=member,
-            resync=self.resync,
-            walks=tuple(self.walks.pending),
+            **self.shares.position_fields(),
         )
         return self._stamp.apply(position)
 
@@ -305,8 +271,7 @@ class Task:
         self.pipeline.written(self._inputs_read(), self._stamp.number)
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = self.position()
-        self.backfills.written()
-        self.walks.written()
+        self.shares.written()
         self._stamp.number += 1
         self._is_dirty = self.progress.needs_commit = False
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
@@ -333,9 +298,9 @@ class Task:
     ) -> Callable[[Sequence[Any]], None]:
         """The function that hands updates of a table to some of the steps after it."""
         segment = compile_rows(self.sub_topology, table, steps)
-        return self.pipeline.bind_replay(segment, table, self._time_arguments, "")
+        return self.pipeline.bind_replay(segment, table, self.time_arguments, "")
 
-    def _time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
+    def time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
         """See `TimeArguments`."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.times.set_aside

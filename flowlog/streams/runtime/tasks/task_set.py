@@ -34,6 +34,7 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.topology import TaskId
 
 from .copartitioning import PlacementCheck
+from .shares import JoinJobs
 from .state_check import Start, StateCheck
 from .task import Task
 
@@ -69,11 +70,12 @@ class TaskSet:
         open_store: OpenStore,
         restorer: Restorer,
         check: StateCheck,
+        join_jobs: JoinJobs,
         *,
         reads_from_start: bool = True,
     ) -> None:
         """`reads_from_start`: whether topics without a committed offset are read from the first."""
-        self._around, self._check = around, check
+        self._around, self._check, self._join_jobs = around, check, join_jobs
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
@@ -347,6 +349,7 @@ class TaskSet:
             offsets=start.offsets,
             topics=start.topics,
             placement_check=self._placement_check,
+            join_jobs=self._join_jobs,
             tasks=self.running.values(),
         )
         task.inputs.waits_to_settle = self.waits_to_settle

@@ -78,7 +78,13 @@ def tasks_of(
     around = Surroundings(app.topology(), counts, ids, nothing, nothing, *shared, erased, nothing)
     definitions = {"text": Definition({"seen": StoreDefinition("str json none")})}
     check = StateCheck(around, definitions.get, cluster_id, "", define(around.topology, {}))
-    return TaskSet(around, lambda name, partition: store or CountedStore(), restorer, check)
+    return TaskSet(
+        around,
+        lambda name, partition: store or CountedStore(),
+        restorer,
+        check,
+        lambda task, last: (),
+    )
 
 
 @pytest.mark.parametrize(

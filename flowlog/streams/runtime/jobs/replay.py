@@ -8,49 +8,64 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Sequence
+from functools import cached_property
 from typing import Final
-from weakref import WeakKeyDictionary
 
 from flowlog.base.logs import RARELY
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.control_log import LOOK_S
 from flowlog.streams.control.logs import LetterLog
 from flowlog.streams.dead_letters import Letter
-from flowlog.streams.ports import Transport, Work
-from flowlog.streams.runtime.tasks.replayer import place_of
+from flowlog.streams.ports import Work
+from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.failures import record_of
+from flowlog.streams.stored.positions import TaskPosition
 
-from .links import Links
-from .step_runner import StepRunner
+from .backfill_ranges import Backfills
+from .job import IsOver, Job, JobTools, Need
+from .replayer import Replayer, place_of
 
 log: Final = logging.getLogger("flowlog.streams.replays")
 
 READ_S: Final = 0.1
-WORK_S: Final = 0.2
 
 
-@dataclass(slots=True)
-class _TaskReplays:
-    """It ends with its task, as does the work that the task has not committed.
+class ReplayShare(Share):
+    """It holds nothing back, and commits each outcome as a record of the replay log."""
 
-    ticket: the log must have been read to its end after this number was drawn.
-    taken: by letter, the offset of the request that the task has refused; None if it has replayed it.
-    """
+    def __init__(self, task: Task, around: Surroundings, ticket: int) -> None:
+        super().__init__(task)
+        self._around = around
+        self.ticket = ticket
+        """The log must have been read to its end after this number was drawn."""
+        self.due: list[tuple[str, int, Letter]] = []
+        """The letters that wait for the task as of the last poll, with their names and requests."""
+        self.taken: dict[str, int | None] = {}
+        """By letter, the offset of the request that the task has refused; None if it has replayed it."""
 
-    ticket: int
-    taken: dict[str, int | None] = field(default_factory=dict)
+    @cached_property
+    def replayer(self) -> Replayer:
+        task, around = self.task, self._around
+        return Replayer(
+            around.topology,
+            around.partition_counts,
+            task.pipeline,
+            task.time_arguments,
+            task.shares.of(Backfills),
+        )
 
 
-class Replays:
+class ReplayJob(Job[ReplayShare]):
     """It does nothing in an app without `fl.dlq()`."""
 
-    def __init__(self, transport: Transport, links: Links, steps: StepRunner) -> None:
-        self._links = links
-        self._steps = steps
-        self._tasks: WeakKeyDictionary[Task, _TaskReplays] = WeakKeyDictionary()
+    name = "a replay"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        links, transport = tools.links, tools.transport
         self._lock = threading.Lock()
         self._log = LetterLog(links.quick_admin, links.app)
         self._drawn_ticket = self._served_ticket = 0
@@ -61,7 +76,6 @@ class Replays:
         self._work = transport.start("flowlog-replays", self._follow()) if has_letters else None
 
     def close(self) -> None:
-        """Stop following the log."""
         self._is_closed = True
         if self._work is not None:
             self._work.join()
@@ -69,20 +83,22 @@ class Replays:
 
     # The task thread
 
-    @property
-    def has_requests(self) -> bool:
-        """Whether a letter waits for any task of the app."""
-        return bool(self._log.replays.waiting)
+    def join(self, task: Task, last: TaskPosition) -> ReplayShare:
+        self._drawn_ticket += 1
+        return ReplayShare(task, self._tools.around, self._drawn_ticket)
 
-    def run(self, tasks: Iterable[Task]) -> None:
-        """Replay the letters that wait for these tasks, for a while."""
-        role, clock = self._links.guard.role, self._links.clock
-        if not role.is_live or role.drain_request:
-            return
-        by_part = {(topic, task.partition): task for task in tasks for topic in task.topics}
+    def poll(self, shares: Sequence[ReplayShare]) -> Sequence[ReplayShare]:
+        role = self._links.guard.role
+        if not self._log.replays.waiting or not role.is_live or role.drain_request:
+            return ()
+        by_part = {}
         with self._lock:
             served, waiting = self._served_ticket, list(self._log.replays.waiting.items())
-        end_s = clock.monotonic_s() + WORK_S
+        for share in shares:
+            task, share.due = share.task, []
+            # A commit without offsets would not fence a worker that has lost the task.
+            if share.ticket <= served and task.next_offsets:
+                by_part.update({(topic, task.partition): share for topic in task.topics})
         deferred = {one.record for one in self._links.guard.versions.deferred}
         sinks = {one.name for one in self._links.topics.topology.connectors if one.kind == "sink"}
         for name, (request, asked) in waiting:
@@ -91,20 +107,28 @@ class Replays:
             letter = self._log.replays.as_seen_by(self._links.app, asked)
             if deferred and record_of(letter) in deferred:
                 continue  # The next version has left the record out, and replays it after the switch.
-            task = by_part.get(self._place(letter))
-            if task is None or not _is_free(task):
-                continue
-            if task not in self._tasks:
-                self._drawn_ticket += 1
-                self._tasks[task] = _TaskReplays(self._drawn_ticket)
-            own = self._tasks[task]
-            if own.ticket <= served and own.taken.get(name, -1) not in (None, request):
-                with self._steps.calling(task):
-                    own.taken[name] = (
-                        None if task.replay(letter, request) == "replayed" else request
-                    )
-                if clock.monotonic_s() >= end_s:
-                    return
+            own = by_part.get(self._place(letter))
+            if own is not None and own.taken.get(name, -1) not in (None, request):
+                own.due.append((name, request, letter))
+        return [one for one in shares if one.due]
+
+    def need(self, share: ReplayShare) -> Need | None:
+        return Need.TURN if share.task.is_loaded else None
+
+    def step(self, share: ReplayShare, is_over: IsOver) -> bool:
+        task = share.task
+        for name, request, letter in share.due:
+            task.progress.needs_commit = True
+            with self._steps.calling(task):
+                state = share.replayer.run(letter, request, task.wall_clock())
+            share.taken[name] = None if state == "replayed" else request
+            if is_over() or not task.is_between_batches:
+                break
+        return True
+
+    def catch_up(self, topics: Collection[str]) -> None:
+        if self._log.part.topic in topics:
+            self._advance(self._log.read)
 
     def _place(self, letter: Letter) -> tuple[str, int]:
         """The app's first task refuses the letters that belong to none."""
@@ -116,14 +140,6 @@ class Replays:
         return min(sources, default=""), 0
 
     # In the background
-
-    def read_now(self) -> tuple[int, int]:
-        """Read on the caller's thread. Only for a transport whose background work runs there too.
-
-        The result changes as long as replays make progress.
-        """
-        self._advance(self._log.read)
-        return self._log.next_offset, self._served_ticket
 
     def _follow(self) -> Work:
         while not self._is_closed:
@@ -151,11 +167,3 @@ class Replays:
             self._goal = ticket, self._links.quick_admin.end_offsets([part])[part]
         if self._goal is not None and self._log.next_offset >= self._goal[1]:
             self._served_ticket, self._goal = self._goal[0], None
-
-
-def _is_free(task: Task) -> bool:
-    """A commit without offsets would not fence a worker that has lost the task."""
-    calls = task.calls
-    is_busy = calls.is_waiting or calls.owes_commit or task.pipeline.is_flushing
-    is_busy |= task.backfills.holds_input or task.waits_for_erasure
-    return task.is_loaded and bool(task.next_offsets) and not is_busy

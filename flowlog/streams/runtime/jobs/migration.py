@@ -1,21 +1,25 @@
 """The walks over stored rows that new code makes a task begin with: migrations, and backfills from a table.
 
 Until they end, the task takes no input and its time stands still, so each row is read exactly once.
-`RowWalker` says when a batch runs.
+Each batch is committed together with the walk's cursor.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import add
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
+from flowlog.base.logs import RARELY
+from flowlog.streams.control.state_changes import has_other_code
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_timestamps
-from flowlog.streams.stored.positions import RowWalk
+from flowlog.streams.stored.positions import RowWalk, TaskPosition
 from flowlog.streams.topology.migrations import migrating_decoder
 from flowlog.streams.topology.nodes import Node, StoreNode, UserStateNode
 from flowlog.streams.topology.row_paths import following_tables, stores_behind, target_name
@@ -29,43 +33,49 @@ from flowlog.streams.windows.keys import (
 )
 from flowlog.streams.windows.kinds import SpanWindow
 
-from .stored_rows import IsOver, RowScan, StoredRows
-
-if TYPE_CHECKING:
-    from .task import Task
+from .barrier import Positions
+from .job import IsOver, Job, Need
+from .scans import RowScan, StoredRows
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
-class RowWalks:
-    """Used by the task thread; `incomplete` may be read by others."""
+class RowWalks(Share):
+    """It holds the input, the time and the queries, each as of the last commit."""
 
     def __init__(self, task: Task, walks: Sequence[RowWalk]) -> None:
-        self._task = task
+        super().__init__(task)
         self._tables = {node.name: node for node in task.sub_topology.stores}
         known = (one for one in walks if one.table in self._tables)
         self.pending = [one for one in known if one.migration or self._steps(one)]
         """The first one is running."""
         self.holds_input = bool(self.pending)
-        self.incomplete: frozenset[str] = frozenset()
-        """The tables that must not be queried. Like `holds_input`, it is as of the last commit."""
         self._scan: RowScan | None = None
         self._emit: Callable[[Sequence[Any]], None] | None = None
+
+    @property
+    def is_filling(self) -> bool:
+        return bool(self.pending)
+
+    def start(self) -> None:
         self.written()
         for name in {one.table for one in self.pending}:
             self._mute_waiting_groups(self._tables[name], self.pending)
 
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"walks": tuple(self.pending)}
+
     def written(self) -> None:
-        """A commit is durable."""
         if not self.holds_input:
             return
-        self.holds_input = self._task.progress.is_held = bool(self.pending)
+        self.holds_input = self.holds_time = bool(self.pending)
         tables = [self._tables[one.table] for one in self.pending if one.migration]
-        self._task.pipeline.is_migrating = bool(tables)
+        self.task.pipeline.is_migrating = bool(tables)
         tables += [
             x for one in self.pending for step in self._steps(one) for x in stores_behind(step)
         ]
         self.incomplete = frozenset(x.name for one in tables for x in (one, *following_tables(one)))
+        self.task.shares.refresh()
 
     def advance(self, is_over: IsOver) -> None:
         """Run one batch. The task must have nothing to commit before, and be committed after.
@@ -74,7 +84,7 @@ class RowWalks:
             StateError: a migration has failed. No row of the batch has changed.
             ProcessingError: a step raised and its policy is to stop.
         """
-        task, walk = self._task, self.pending[0]
+        task, walk = self.task, self.pending[0]
         scan, self._scan = self._scan, None  # After an error, the batch is read again.
         scan = (self._migrate if walk.migration else self._fill)(walk, scan, is_over)
         task.progress.needs_commit = True
@@ -87,7 +97,7 @@ class RowWalks:
             self.pending[0], self._scan = replace(walk, cursor=scan.cursor), scan
 
     def _migrate(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
-        task, node, flushed = self._task, self._tables[walk.table], Flushed()
+        task, node, flushed = self.task, self._tables[walk.table], Flushed()
         assert isinstance(node, UserStateNode), node.name
         first = [one.id for one in node.migrations].index(walk.migration)
         decode = migrating_decoder(node.name, node.migrations[first:])
@@ -113,7 +123,7 @@ class RowWalks:
         return scan
 
     def _fill(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
-        task, node = self._task, self._tables[walk.table]
+        task, node = self.task, self._tables[walk.table]
         if self._emit is None:
             self._emit = task.bind_rows(node, self._steps(walk))
             self._mute_waiting_groups(node, self.pending[1:])
@@ -135,7 +145,41 @@ class RowWalks:
         waiting = (one for one in walks if one.table == table.name and not one.cursor.count)
         muted = {step for one in waiting for step in self._steps(one) if step.carries_rows}
         others = [step for step in table.children if step not in muted]
-        self._task.pipeline.set_follower(table, self._task.bind_rows(table, others))
+        self.task.pipeline.set_follower(table, self.task.bind_rows(table, others))
+
+
+class MigrationJob(Job[RowWalks]):
+    name = "a migration"
+
+    def join(self, task: Task, last: TaskPosition) -> RowWalks:
+        return RowWalks(task, last.walks)
+
+    def poll(self, shares: Sequence[RowWalks]) -> Sequence[RowWalks]:
+        return [one for one in shares if one.holds_input]
+
+    def need(self, share: RowWalks) -> Need | None:
+        if not share.pending:
+            return None
+        with self._asking_cluster():
+            is_migration = bool(share.pending[0].migration)
+            if not is_migration or self._barriers.has_passed("code", self._is_code_current):
+                return Need.COMMIT
+        return None
+
+    def step(self, share: RowWalks, is_over: IsOver) -> bool:
+        with self._steps.calling(share.task):
+            share.advance(is_over)
+        return True
+
+    def _is_code_current(self, positions: Positions) -> bool:
+        """The sinks and standbys of a worker with the old code would misread migrated rows."""
+        links = self._links
+        if has_other_code(links.topics.topology, positions):
+            log.info(
+                "%s: a migration waits until all tasks run the new code", links.app, extra=RARELY
+            )
+            return False
+        return True
 
 
 def _failure(table: str, key: bytes, error: Exception) -> StateError:

@@ -32,7 +32,7 @@ from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.switched_off import PartialFuser
 from flowlog.streams.topology.topology import Source, Topology
 
-from .backfills import Backfills
+from .backfill_ranges import Backfills
 
 log: Final = logging.getLogger("flowlog.streams.replays")
 

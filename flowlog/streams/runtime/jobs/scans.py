@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
@@ -22,13 +22,12 @@ from flowlog.streams.windows.keys import (
 )
 from flowlog.streams.windows.kinds import GridWindow, SessionWindow, SlidingWindow, SpanWindow
 
+from .job import IsOver
+
 BATCH_ROWS: Final = 20_000
 BATCH_BYTES: Final = 4 << 20
 CURSOR_BYTES: Final = 96
 CHUNK_ROWS: Final = 128
-
-IsOver = Callable[[], bool]
-"""Whether a batch has had its time."""
 
 
 class RowScan:

@@ -3,14 +3,14 @@
 A task whose last commit lacks a target (see `topology.backfill`) leaves its input waiting, and takes the
 records below its offset once more. The group's offset stays where it is; the commits say how far the
 backfill has come. A task behind a repartition topic runs as usual, and only keeps its table from queries.
-`Backfiller` does the reading.
+`BackfillJob` does the reading.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -21,6 +21,8 @@ from flowlog.streams.operators import command_records
 from flowlog.streams.operators.decider import SNAPSHOTS, Decider, EventMessage
 from flowlog.streams.refusals import cannot_backfill, sink_was_removed
 from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.topology.backfill import (
@@ -30,31 +32,26 @@ from flowlog.streams.topology.backfill import (
     origin_of,
     targets_of,
 )
+from flowlog.streams.topology.history import history_inputs
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import DeciderNode, Node
 from flowlog.streams.topology.placement import earlier_partitions
 from flowlog.streams.topology.replay import routes
 from flowlog.streams.topology.topology import Source
 
-if TYPE_CHECKING:
-    from flowlog.streams.runtime.steps.pipeline import TimeArguments
 
-    from .task import Task
+class Backfills(Share):
+    """It holds the input while it reads earlier records, and the queries as of the last commit."""
 
-
-class Backfills:
-    """Used by the task thread; `incomplete` may be read by others."""
-
-    def __init__(
-        self, task: Task, around: Surroundings, last: TaskPosition, time_arguments: TimeArguments
-    ) -> None:
-        """Find the backfills that are due. Call `note_change` once the task has its steps.
+    def __init__(self, task: Task, around: Surroundings, last: TaskPosition) -> None:
+        """Find the backfills that are due.
 
         Raises:
             StateError: a table cannot get each earlier record once.
         """
-        self._task, self._around = task, around
-        self._time_arguments = time_arguments
+        super().__init__(task)
+        self._around = around
+        self._has_histories = bool(history_inputs(around.topology, task.sub_topology))
         self._sources = {s.topic.name: s for s in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
         self.sinks = self._sinks(last)
@@ -64,35 +61,41 @@ class Backfills:
         """See `TaskPosition.backfilled`."""
         self.pending = [*self._resumed(last), *new, *self._inherited(last)]
         """The first one is running."""
-        self.incomplete: frozenset[str] = frozenset()
-        """The tables that must not be queried, as of the last commit."""
-        self.holds_input = False
-        """Whether the task reads earlier records, and so processes no new ones."""
-        self.written()
+
+    @property
+    def is_filling(self) -> bool:
+        return bool(self.pending)
 
     @property
     def part(self) -> tuple[str, int]:
         """The partition that the running backfill reads."""
         one = self.pending[0]
-        number = self._task.partition if one.partition < 0 else one.partition
+        number = self.task.partition if one.partition < 0 else one.partition
         return self._sources[one.topic].node.topic.name, number
 
+    def start(self) -> None:
+        self._note_change()
+        self.written()
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"backfills": tuple(self.pending), "backfilled": self.ranges, "sinks": self.sinks}
+
     def written(self) -> None:
-        """A commit is durable."""
         if self.pending or self.incomplete:
             names = {name for one in self.pending for name in one.targets}
-            stores = self._task.sub_topology.stores
+            stores = self.task.sub_topology.stores
             self.incomplete = frozenset(node.name for node in stores if _follows(node, names))
+            self.task.shares.refresh()
 
     def set_range(self, offset: int, end_offset: int) -> None:
         """Move the running backfill. It ends when nothing is left."""
-        self._task.progress.needs_commit = True
-        self._task.progress.marks.heartbeat()
+        self.task.progress.needs_commit = True
+        self.task.progress.marks.heartbeat()
         self.pending[0] = replace(self.pending[0], offset=offset, end_offset=end_offset)
         if offset >= end_offset:
             del self.pending[0]
             self._run = None
-            self.note_change()
+            self._note_change()
 
     def process(self, messages: Sequence[Any]) -> None:
         """Run the next messages of the running backfill.
@@ -100,7 +103,7 @@ class Backfills:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        one, task = self.pending[0], self._task
+        one, task = self.pending[0], self.task
         if one.partition >= 0:
             place = self._around.topology.partitioner_of(task.sub_topology)
             count = self._around.partition_counts[one.topic]
@@ -111,17 +114,17 @@ class Backfills:
             return
         if self._run is None:
             self._run = self._bind(self.pending[0])
-        pipeline = self._task.pipeline
+        pipeline = self.task.pipeline
         time_ms = pipeline.stream_time_ms
         pipeline.stream_time_ms = self.pending[0].time_ms
         try:
             self._run(messages)
             # The records of a history, or of several partitions, do not come in the order of time.
-            if not (task.history.passed or self._around.topology.placement.number):
+            if not (self._has_histories or self._around.topology.placement.number):
                 self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
         finally:
             pipeline.stream_time_ms = time_ms
-        pipeline.hold_times(self._task.held_times())
+        task.shares.refresh()
         pipeline.process_stages()
 
     def note_deleted(self, start_offset: int) -> None:
@@ -147,23 +150,23 @@ class Backfills:
             for one in self.pending
             if one.partition >= 0 or not self._sources[one.topic].is_repartition
             if not self._is_inherited(one)
-            for node in self._task.sub_topology.stores
+            for node in self.task.sub_topology.stores
             if (node.depends_on_time or node.window_of_rows) and _follows(node, set(one.targets))
             if is_backfilled(node)
         }
 
-    def note_change(self) -> None:
+    def _note_change(self) -> None:
         """Tell the task's steps and marks which backfills are left."""
-        self._task.pipeline.hold_times(self._task.held_times())
         read = [
             one
             for one in self.pending
             if one.partition >= 0 or not self._sources[one.topic].is_repartition
         ]
         self.holds_input = bool(read)
-        self._task.progress.marks.backfilled = {name for one in read for name in one.targets}
+        self.task.shares.refresh()
+        self.task.progress.marks.backfilled = {name for one in read for name in one.targets}
         if any(map(self._is_inherited, read)):
-            self._task.progress.marks.backfilled = set(self._task.progress.marks.sent)
+            self.task.progress.marks.backfilled = set(self.task.progress.marks.sent)
 
     # What is due
 
@@ -184,11 +187,11 @@ class Backfills:
     def _in_earlier_partitions(self, topic: str, names: tuple[str, ...]) -> Iterator[Backfill]:
         if self._around.topology.placement.number:
             count = self._around.partition_counts[topic]
-            for number in earlier_partitions(self._task.partition, count):
+            for number in earlier_partitions(self.task.partition, count):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
 
     def _sinks(self, last: TaskPosition) -> dict[str, bool]:
-        steps = routes(self._task.sub_topology, [one.node for one in self._sources.values()])
+        steps = routes(self.task.sub_topology, [one.node for one in self._sources.values()])
         writers = {node.name: node for node, _ in steps if node.written_topic}
         sinks = {name: is_whole and name in writers for name, is_whole in last.sinks.items()}
         for name, node in writers.items():
@@ -197,7 +200,7 @@ class Backfills:
         return sinks
 
     def _still_present(self, found: Sequence[Backfill]) -> Iterator[Backfill]:
-        task = self._task
+        task = self.task
         present = {
             *task.stores,
             *filter(self.sinks.get, self.sinks),
@@ -210,7 +213,7 @@ class Backfills:
 
     def _ranges_of(self, new: Sequence[Backfill]) -> Iterator[Backfill]:
         """They name topics and partitions as dead letters do, and so outlast a repartitioning."""
-        task = self._task
+        task = self.task
         for one in new:
             source = self._sources[one.topic]
             number = task.partition if one.partition < 0 else one.partition
@@ -224,7 +227,7 @@ class Backfills:
 
     def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
         for one in self._still_present(last.backfills):
-            if one.topic not in self._task.topics or self._is_inherited(one):
+            if one.topic not in self.task.topics or self._is_inherited(one):
                 continue
             if unknown := set(one.targets) - self._targets(self._sources[one.topic]).keys():
                 raise StateError(
@@ -236,7 +239,7 @@ class Backfills:
             yield one
 
     def _new(self, last: TaskPosition) -> Iterator[Backfill]:
-        task, known = self._task, {*last.stores, *last.sent, *last.sinks}
+        task, known = self.task, {*last.stores, *last.sent, *last.sinks}
         for topic in task.topics:
             source = self._sources[topic]
             names = tuple(sorted(self._targets(source).keys() - known))
@@ -259,22 +262,22 @@ class Backfills:
                 yield Backfill(topic, self._checked_empty(names), 0, offset)
 
     def _targets(self, source: Source) -> Mapping[str, Node]:
-        return targets_of(self._task.sub_topology, source)
+        return targets_of(self.task.sub_topology, source)
 
     def _checked_empty(self, names: tuple[str, ...]) -> tuple[str, ...]:
-        for name, store in self._task.stores.items():
+        for name, store in self.task.stores.items():
             if name in names and next(iter(store.scan(b"", None)), None) is not None:
-                changelog = changelog_topic(self._task.app, name)
+                changelog = changelog_topic(self.task.app, name)
                 raise cannot_backfill(name, "it has rows of an earlier run", [changelog])
         return names
 
     # The records' way
 
     def _bind(self, backfill: Backfill) -> Callable[[Sequence[Any]], None]:
-        task = self._task
+        task = self.task
         path = compile_path(task.sub_topology, self._sources[backfill.topic], backfill.targets)
         run = task.pipeline.bind_silent(
-            path.segment, path.origin, self._time_arguments, backfill.targets
+            path.segment, path.origin, task.time_arguments, backfill.targets
         )
         if isinstance(origin := path.origin, DeciderNode):
             return lambda messages: run(list(self._known_events(origin, messages)))
@@ -282,13 +285,13 @@ class Backfills:
 
     def _known_events(self, node: DeciderNode, messages: Sequence[Any]) -> Iterator[Any]:
         """Rows for the events that the aggregate has applied. It emits the others when it reads them."""
-        pipeline = self._task.pipeline
+        pipeline = self.task.pipeline
         decider = pipeline.stage_of(node).operator
         assert isinstance(decider, Decider), node.name
 
         @cache
         def version_of(key: bytes) -> int:
-            stored = self._task.stores[node.name].get(node.stored_key(key))
+            stored = self.task.stores[node.name].get(node.stored_key(key))
             return 0 if stored is None else SNAPSHOTS.decode(unpack_value(stored)[1]).version
 
         for message in messages:

@@ -1,0 +1,188 @@
+"""Takes a worker's tasks through the steps of an erasure, which `stored.erasures` lists."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.control.erasure_log import ErasureLog, input_ends, partitions_behind
+from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.steps.old_records import take_eras
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.stored.erasures import Erasure, ErasureProgress
+from flowlog.streams.stored.positions import TaskPosition
+
+from .erasing import RowSearch, erase_rows
+from .job import IsOver, Job, JobTools, Need, follow
+
+
+class ErasureShare(Share):
+    """It holds the input while the task is behind or has paused, and the time during a search."""
+
+    def __init__(self, task: Task, erased: ErasedKeys, progress: ErasureProgress) -> None:
+        super().__init__(task)
+        self._erased = erased
+        self.progress = self.goal = progress
+        self.search: RowSearch | None = None
+        self.holds_input = self.has_erasures  # until the first poll
+
+    @property
+    def has_erasures(self) -> bool:
+        return bool(self.progress.number or self._erased.requests)
+
+    def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
+        is_tagged = self.has_erasures and topic not in self.task.external_topics
+        return take_eras(messages) if is_tagged else messages
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"erasure": self.progress}
+
+    def hold(self, *, holds_input: bool) -> None:
+        holds = holds_input, self.search is not None
+        if holds != (self.holds_input, self.holds_time):
+            self.holds_input, self.holds_time = holds
+            self.task.shares.refresh()
+
+
+class ErasureJob(Job[ErasureShare]):
+    name = "an erasure"
+
+    def __init__(self, tools: JobTools) -> None:
+        """Read the log, so that no task starts without it."""
+        super().__init__(tools)
+        self._log = ErasureLog(tools.links.admin, tools.links.app).read()
+        self._erased = tools.around.erased
+        self._deleted_number = 0
+        """The last erasure whose deletes all tasks have committed."""
+        self._take_entries()
+
+    def join(self, task: Task, last: TaskPosition) -> ErasureShare:
+        return ErasureShare(task, self._erased, last.erasure)
+
+    def poll(self, shares: Sequence[ErasureShare]) -> Sequence[ErasureShare]:
+        """Raises StateError: ERASURES_LOST."""
+        committed_number = max([one.progress.number for one in shares], default=0)
+        with self._asking_cluster():
+            self._follow(max(committed_number, self._links.guard.last_erasure))
+        self._take_entries()
+        if not (committed_number or self._erased.requests):
+            return ()
+        for share in shares:
+            self._set_goal(share)
+        return [one for one in shares if one.holds_input or self._log.unfinished]
+
+    def need(self, share: ErasureShare) -> Need | None:
+        return Need.COMMIT if share.goal.number and share.progress < share.goal else None
+
+    def step(self, share: ErasureShare, is_over: IsOver) -> bool:
+        task, keys = share.task, self._keys_to_erase(share)
+        if share.search is None or share.search.keys_by_step != keys:
+            share.search = RowSearch(task, keys)
+            share.hold(holds_input=True)
+        if not share.search.advance(is_over):
+            return True
+        if not self._has_offsets(task):
+            return False
+        search, share.search = share.search, None
+        with self._steps.calling(task):
+            erase_rows(task, search)
+        share.progress, task.progress.needs_commit = share.goal, True
+        return True
+
+    def catch_up(self, topics: Collection[str]) -> None:
+        if self._log.part.topic in topics:
+            self._log.read()
+
+    def close(self) -> None:
+        self._log.close()
+
+    def _follow(self, committed_number: int) -> None:
+        follow(self._log)
+        if not self._is_whole(self._log, committed_number) and not self._is_whole(
+            self._log.read(), committed_number
+        ):
+            raise StateError(
+                f"{self._log.part.topic} lacks an erasure that {self._links.app} has carried out",
+                code="ERASURES_LOST",
+                hint="restore the topic, or run flowlog app forget again for each erased key",
+            )
+        if self._log.unfinished and self._links.guard.role.is_live and self._barriers.may_ask():
+            self._check_tasks(self._log.unfinished[0])
+
+    def _is_whole(self, found: ErasureLog, committed_number: int) -> bool:
+        known = self._erased.requests[:1]
+        return committed_number <= _last_number(found.requests) and known in (
+            [],
+            found.requests[:1],
+        )
+
+    def _take_entries(self) -> None:
+        erased = self._erased
+        for request in self._log.requests[len(erased.requests) : len(self._log.cuts) + 1]:
+            erased.add(request)
+        erased.cuts += self._log.cuts[len(erased.cuts) :]
+
+    def _check_tasks(self, request: Erasure) -> None:
+        """Find out how far all tasks are, and end the erasure if they have paused."""
+        admin, topics = self._links.quick_admin, self._links.topics
+        names, positions = topics.topology.source_topics(), self._barriers.positions()
+        parts = [Partition(name, n) for name in names for n in range(topics.counts[name])]
+        if not partitions_behind(parts, positions, ErasureProgress(request.number)):
+            self._deleted_number = request.number
+        if not partitions_behind(
+            parts, positions, ErasureProgress(request.number, has_paused=True)
+        ):
+            own = {topic.name for topic in topics.topology.internal_topics}
+            offsets = {p: positions[p.topic, p.number].offset for p in parts if p.topic not in own}
+            sinks = (one for one in topics.topology.connectors if one.kind == "sink")
+            if written := admin.partitions({one.topic.name for one in sinks}):
+                offsets = {**admin.end_offsets(written), **offsets}
+            if request in self._log.read().unfinished:
+                self._log.finish(request, input_ends(admin, offsets))
+                self._log.read()
+
+    def _set_goal(self, share: ErasureShare) -> None:
+        erased, is_live, progress = self._erased, self._links.guard.role.is_live, share.progress
+        goal = ErasureProgress(erased.current_era, has_paused=True)
+        if (request := erased.in_progress) and is_live:
+            goal = ErasureProgress(request.number, request.number == self._deleted_number)
+        is_behind = goal.number > 0 and share.task.committed_position.erasure < goal
+        has_no_cut = progress.has_paused and progress.number > erased.current_era
+        is_unknown = progress.number > _last_number(erased.requests)
+        share.goal = goal
+        if not is_behind:
+            share.search = None
+        share.hold(
+            holds_input=is_behind or has_no_cut or is_unknown or bool(request and not is_live)
+        )
+
+    def _keys_to_erase(self, share: ErasureShare) -> dict[str, set[bytes]]:
+        """By step. An erasure that has ended has left rows only in the versions that were not running."""
+        erased, keys = self._erased, defaultdict[str, set[bytes]](set)
+        for request in erased.requests:
+            has_rows = request is erased.in_progress or share.task.app in request.others
+            if has_rows and share.progress.number < request.number <= share.goal.number:
+                for name, key in erased.keys_of(request).items():
+                    keys[name].add(key)
+        return dict(keys)
+
+    def _has_offsets(self, task: Task) -> bool:
+        """Without an offset a task could not commit, so it starts at the end of its unread topics."""
+        unread = set(task.topics) - task.next_offsets.keys()
+        if not (unread and self._erased.in_progress):
+            return True
+        with self._asking_cluster():
+            parts = [Partition(name, task.partition) for name in unread]
+            for part, end in self._links.admin.stable_offsets(parts).items():
+                waiting = task.inputs[part.topic].peek(0, 1)
+                task.next_offsets[part.topic] = waiting[0].offset() if waiting else end
+            return True
+        return False
+
+
+def _last_number(requests: list[Erasure]) -> int:
+    return requests[-1].number if requests else 0

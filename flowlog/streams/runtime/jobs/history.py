@@ -1,0 +1,129 @@
+"""Stops the time of a task's steps until the task has had all records of the sources with `history=True`.
+
+Stream time and marks go on as usual. Only the steps do not see that time, so no record is late and no
+window closes. The source notes the end of its topic in the connector log. A task behind a repartition
+topic waits until the commits of all its writers say that the history has passed, and then reads what they
+sent. A history goes by the name of its source.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.control.connector_log import ConnectorLog, HistoryEnded
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.history import history_inputs
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.topology import Topology
+
+from .barrier import Positions
+from .job import IsOver, Job, JobTools, Need
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+
+class HistoryHold(Share):
+    """It holds the handover too: a new version must close the windows of a history first."""
+
+    def __init__(self, task: Task, topology: Topology, last: TaskPosition) -> None:
+        super().__init__(task)
+        self.inputs = history_inputs(topology, task.sub_topology)
+        self.passed = {name: last.histories.get(name, False) for name in self.inputs}
+        self.ends: dict[str, dict[str, int] | None] = {}
+        """For each history whose source has ended and that has not passed: the offsets up to which the
+        task has to process its topics. None while earlier tasks are still writing these."""
+        self.holds_handover = not all(self.passed.values())
+
+    def held_times(self) -> Mapping[Node, int]:
+        stores = self.task.sub_topology.stores if self.holds_handover else ()
+        return {node: -1 for node in stores if node.depends_on_time or node.window_of_rows}
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"histories": dict(self.passed)}
+
+    def processed(self) -> list[str]:
+        """The histories whose last records the task has processed."""
+        offset_of = self.task.progress.processed_offset
+        return [
+            name
+            for name, ends in self.ends.items()
+            if ends is not None and all(offset_of(topic) >= ends[topic] for topic in ends)
+        ]
+
+    def end(self, name: str) -> None:
+        del self.ends[name]
+        self.passed[name] = self.task.progress.needs_commit = True
+        self.holds_handover = not all(self.passed.values())
+        self.task.shares.refresh()
+
+
+class HistoryJob(Job[HistoryHold]):
+    name = "the end of a history"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        self._events = ConnectorLog(tools.links.quick_admin, tools.links.app)
+
+    def join(self, task: Task, last: TaskPosition) -> HistoryHold:
+        return HistoryHold(task, self._links.topics.topology, last)
+
+    def poll(self, shares: Sequence[HistoryHold]) -> Sequence[HistoryHold]:
+        held = [one for one in shares if one.holds_handover]
+        if held and self._barriers.may_ask():
+            with self._asking_cluster():
+                self._events.read()
+                for share in held:
+                    self._find_ends(share)
+        return [one for one in held if one.ends]
+
+    def need(self, share: HistoryHold) -> Need | None:
+        return Need.COMMIT if share.processed() else None
+
+    def step(self, share: HistoryHold, is_over: IsOver) -> bool:
+        for name in share.processed():
+            log.info("%s: task %s has had the history of %s", self._links.app, share.task.id, name)
+            share.end(name)
+        return True
+
+    def _find_ends(self, share: HistoryHold) -> None:
+        links, partition = self._links, share.task.partition
+        for name, topics in share.inputs.items():
+            ended = self._events.find(HistoryEnded, name, links.topics.ids.get(name, ""))
+            if share.passed[name] or not ended or share.ends.setdefault(name) is not None:
+                continue
+            if all(
+                self._barriers.has_passed(
+                    ("history", name, one), partial(self._is_written, name, one)
+                )
+                for one in topics
+                if one != name
+            ):
+                parts = [Partition(topic, partition) for topic in topics]
+                ends = {p.topic: end for p, end in links.quick_admin.end_offsets(parts).items()}
+                if name in ends:
+                    ends[name] = min(ends[name], ended[0].ends.get(partition, 0))
+                share.ends[name] = ends
+
+    def _is_written(self, name: str, topic: str, positions: Positions) -> bool:
+        """Whether all that a history leads to is in a repartition topic.
+
+        A writer keeps its windows open until each of its histories has passed.
+        """
+        topology, counts = self._links.topics.topology, self._links.topics.counts
+        done = {
+            part
+            for part, one in positions.items()
+            if name in one.histories and all(one.histories.values()) and one.has_filled(topic)
+        }
+        return all(
+            any((source, number) in done for source in writer.topics)
+            for writer in topology.writers_of(topic)
+            if name in history_inputs(topology, writer)
+            for number in range(writer.task_count(counts))
+        )

@@ -1,0 +1,42 @@
+"""Builds the new indexes of a task's tables from their stored rows, while the task goes on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition
+
+from .job import IsOver, Job, JobTools, Need
+
+
+class IndexShare(Share):
+    """It commits nothing: each store keeps the progress of its own indexes."""
+
+    def __init__(self, task: Task) -> None:
+        super().__init__(task)
+        self.indexes = [store.indexes for store in task.stores.values() if store.indexes]
+
+
+class IndexJob(Job[IndexShare]):
+    name = "an index build"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        self._now_s = tools.links.clock.monotonic_s
+
+    def join(self, task: Task, last: TaskPosition) -> IndexShare:
+        return IndexShare(task)
+
+    def poll(self, shares: Sequence[IndexShare]) -> Sequence[IndexShare]:
+        indexed = (one for one in shares if one.indexes)
+        return [one for one in indexed if any(x.is_due(self._now_s()) for x in one.indexes)]
+
+    def need(self, share: IndexShare) -> Need:
+        return Need.NOTHING
+
+    def step(self, share: IndexShare, is_over: IsOver) -> bool:
+        for indexes in share.indexes:
+            indexes.build(self._now_s())
+        return True

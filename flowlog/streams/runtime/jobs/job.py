@@ -1,0 +1,117 @@
+"""What a job is: work on a worker's tasks that takes too long for one pass of the loop.
+
+A job has a `Share` in each task. The share holds the task's input, time or queries back, and adds the job's
+progress to the task's commits, so the job goes on wherever the task starts next. In each pass the `Scheduler`
+polls the job before the tasks take input, and lets it take a bounded step afterwards.
+"""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Final, Generic
+
+from flowlog.base.logs import RARELY
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.streams.control.control_log import ControlLog
+from flowlog.streams.ports import Transport
+from flowlog.streams.runtime.links import Links
+from flowlog.streams.runtime.step_runner import StepRunner
+from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.tasks.shares import S
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.tasks.task_set import OpenStore
+from flowlog.streams.stored.positions import TaskPosition
+
+from .barrier import Barriers
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+IsOver = Callable[[], bool]
+"""Whether a job has had its time in this pass."""
+
+
+class Need(Enum):
+    """What a step needs of its task."""
+
+    NOTHING = auto()
+    TURN = auto()
+    """The step runs records through the task, so it takes the place of a batch of input."""
+    COMMIT = auto()
+    """The step reads the stores, so the task is committed right before it and right after it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobTools:
+    """What the jobs of one session work with."""
+
+    transport: Transport
+    links: Links
+    around: Surroundings
+    steps: StepRunner
+    open_store: OpenStore
+    barriers: Barriers
+
+
+class Job(ABC, Generic[S]):
+    """One kind of long work in one session. Only the task thread calls it."""
+
+    name: str
+    """For the log, as in "an erasure"."""
+
+    def __init__(self, tools: JobTools) -> None:
+        self._tools = tools
+        self._links, self._steps, self._barriers = tools.links, tools.steps, tools.barriers
+
+    @abstractmethod
+    def join(self, task: Task, last: TaskPosition) -> S:
+        """The share of a task that starts from this commit."""
+
+    @abstractmethod
+    def poll(self, shares: Sequence[S]) -> Sequence[S]:
+        """Learn what the job's log and the other tasks say; return the shares that have work left."""
+
+    @abstractmethod
+    def need(self, share: S) -> Need | None:
+        """What the share's next step needs; None while the share waits for something else."""
+
+    @abstractmethod
+    def step(self, share: S, is_over: IsOver) -> bool:
+        """Do a bounded part of the share's work. Returns False if it could do none."""
+
+    def run(self, shares: Sequence[S], is_over: IsOver) -> bool:
+        """Take a step for each of these shares while there is time; return whether any did work."""
+        has_worked = False
+        for share in shares:
+            has_worked |= self.step(share, is_over)
+            if has_worked and is_over():
+                break
+        return has_worked
+
+    def catch_up(self, topics: Collection[str]) -> None:
+        """Read the job's log to its end if it is among these topics. Only a lockstep worker does."""
+
+    def close(self) -> None:
+        """Close its readers."""
+
+    @contextmanager
+    def _asking_cluster(self) -> Iterator[None]:
+        """Leave the block if the cluster is away; a later pass tries again."""
+        try:
+            yield
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            log.warning("%s: %s waits: %s", self._links.app, self.name, error, extra=RARELY)
+
+
+def follow(requests: ControlLog[Any]) -> None:
+    """Take what has arrived in a job's log. A log that cannot be read does not stop the worker."""
+    try:
+        requests.poll()
+    except ClientError as error:
+        log.warning("cannot read %s: %s", requests.part.topic, error, extra=RARELY)

@@ -1,0 +1,264 @@
+"""Writes a table's rows to its outputs again, as `control.resync` asks. Input goes on between two batches.
+
+To correct its outputs, the task copies its part of the earlier table into a scratch store, deletes the
+rows that it does not have, and then writes those that differ. A key may belong to another task than
+before, so no task writes until all have committed their deletes.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from flowlog.base.logs import RARELY
+from flowlog.client.bounded import BoundedReader
+from flowlog.streams.control.resync import ResyncLog, unfinished_partitions
+from flowlog.streams.operators.foreign_key_join import result_of
+from flowlog.streams.records import Tombstone
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.state.entry import TIMESTAMP_BYTES, Update, pack_value, unpack_value
+from flowlog.streams.state.store import Change, Store, StorePosition
+from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor, TaskPosition
+from flowlog.streams.stored.resyncs import Resync, emitted_key
+from flowlog.streams.topology.row_paths import output_topics
+
+from .barrier import Positions
+from .job import IsOver, Job, JobTools, Need, follow
+from .scans import RowScan, StoredRows
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+SCRATCH_SUFFIX: Final = "+earlier"
+"""No table has such a name."""
+
+_EARLIER_LOST: Final = (
+    "%s is deleted, so the outputs of %s get all rows, and keep those that the table no longer has"
+)
+_OTHER_KEYS: Final = (
+    "%s has keys of another type now, so old rows such as %r are not deleted from its outputs"
+)
+
+
+class ResyncShare(Share):
+    """It holds nothing back."""
+
+    def __init__(self, task: Task, progress: ResyncProgress) -> None:
+        super().__init__(task)
+        self.progress = progress
+        self.request: Resync | None = None
+        """The oldest request that the task has not completed, as of the last poll."""
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"resync": self.progress}
+
+    def find_request(self, requests: Sequence[Resync]) -> None:
+        done, task = (self.progress.number, self.progress.step), self.task
+        due = (one for one in requests if done < (one.number, ResyncStep.DONE))
+        own = (one for one in due if one.table in task.stores and task.next_offsets)
+        self.request = next(own, None)
+
+
+class ResyncJob(Job[ResyncShare]):
+    name = "a resync"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        self._requests = ResyncLog(tools.links.quick_admin, tools.links.app)
+        tables = tools.links.topics.topology.tables()
+        self._has_outputs = any(output_topics(node) for _, node in tables)
+        self._open: dict[ResyncShare, TaskResync] = {}
+
+    def join(self, task: Task, last: TaskPosition) -> ResyncShare:
+        return ResyncShare(task, last.resync)
+
+    def poll(self, shares: Sequence[ResyncShare]) -> Sequence[ResyncShare]:
+        if self._has_outputs:
+            follow(self._requests)
+        if not (self._requests.entries or self._open):
+            return ()
+        role = self._links.guard.role
+        for share in shares:
+            share.find_request(
+                self._requests.entries if role.is_live and not role.drain_request else ()
+            )
+        for share, one in list(self._open.items()):
+            if share not in shares or one.request != share.request:
+                self._open.pop(share).close()
+        return [one for one in shares if one.request is not None]
+
+    def need(self, share: ResyncShare) -> Need | None:
+        request, one = share.request, self._open.get(share)
+        if request is None or not share.task.serves(request.table):
+            return None
+        if one is None or one.is_loading:
+            return Need.NOTHING
+        if one.reader is None or share.progress.step is not ResyncStep.WRITING:
+            return Need.COMMIT
+        with self._asking_cluster():
+            have_all_deleted = partial(self._have_all_deleted, request)
+            if self._barriers.has_passed(("resync", request.number), have_all_deleted):
+                return Need.COMMIT
+        return None
+
+    def step(self, share: ResyncShare, is_over: IsOver) -> bool:
+        one = self._open.get(share)
+        if one is not None and not one.is_loading:
+            with self._steps.calling(share.task):
+                one.advance(is_over)
+            return True
+        with self._asking_cluster():
+            if one is not None:
+                return one.load(is_over)
+            self._open[share] = self._begin(share)
+            return True
+        return False
+
+    def catch_up(self, topics: Collection[str]) -> None:
+        if self._requests.part.topic in topics:
+            self._requests.read()
+
+    def close(self) -> None:
+        self._requests.close()
+        while self._open:
+            self._open.popitem()[1].close()
+
+    def _have_all_deleted(self, request: Resync, positions: Positions) -> bool:
+        admin, app = self._links.quick_admin, self._links.app
+        return not unfinished_partitions(admin, app, request, ResyncStep.WRITING, positions)
+
+    def _begin(self, share: ResyncShare) -> TaskResync:
+        task, request, admin = share.task, share.request, self._links.admin
+        assert request is not None, "the share has work left"
+        reader, scratch = None, None
+        parts = admin.partitions([request.earlier.changelog]) if request.earlier else []
+        with ExitStack() as stack:
+            if parts:
+                count = task.sub_topology.task_count(self._links.topics.counts)
+                own = [part for part in parts if part.number % count == task.partition]
+                ranges = admin.offset_ranges(own) if own else {}
+                reader = stack.enter_context(closing(BoundedReader(admin, ranges, patience_s=inf)))
+                scratch = self._tools.open_store(request.table + SCRATCH_SUFFIX, task.partition)
+                stack.enter_context(closing(scratch)).clear()
+                stack.callback(scratch.clear)
+            elif request.earlier is not None:
+                log.warning(_EARLIER_LOST, request.earlier.changelog, request.table)
+            return TaskResync(share, request, reader, scratch, stack.pop_all())
+
+
+class TaskResync:
+    """One task's work on one request."""
+
+    def __init__(
+        self,
+        share: ResyncShare,
+        request: Resync,
+        reader: BoundedReader | None,
+        scratch: Store | None,
+        stack: ExitStack,
+    ) -> None:
+        """If the request has an earlier table, `reader` reads it for the empty store `scratch`."""
+        task = share.task
+        self._share, self.request, self.reader, self._scratch = share, request, reader, scratch
+        self.close = stack.close
+        stage = next(one for one in task.sub_topology.stages if one.node.name == request.table)
+        self._node = next(one for one in task.sub_topology.stores if one is stage.node)
+        self._store = task.stores[request.table]
+        topics = set(output_topics(self._node))
+        topics.intersection_update(request.topics or topics)
+        sinks = [one for one in self._node.children if one.written_topic and one.name in topics]
+        self._emit = task.bind_rows(self._node, sinks) if sinks else None
+        self._scan: RowScan | None = None
+        self._closed_at_ms: int | None = None
+        if request.earlier and task.partition in request.earlier.closed_at_ms:
+            time_ms = request.earlier.closed_at_ms[task.partition]
+            self._closed_at_ms = time_ms - (stage.delay_ms or 0)
+        has_lost_earlier = request.earlier is not None and scratch is None
+        if share.progress.number != request.number or has_lost_earlier:
+            share.progress = ResyncProgress(request.number, ResyncStep.DELETING)
+
+    @property
+    def is_loading(self) -> bool:
+        return self.reader is not None and bool(self.reader.left)
+
+    def load(self, is_over: IsOver) -> bool:
+        """Read the earlier table for a while. Returns False if no records came."""
+        while self.reader is not None and self.reader.left:
+            batches = self.reader.poll().batches
+            for messages in batches.values():
+                self._take(messages)
+            if not batches or is_over():
+                return bool(batches) or not self.reader.left
+        return True
+
+    def _take(self, messages: Sequence[Any]) -> None:
+        earlier = self.request.earlier
+        assert earlier is not None
+        assert self._scratch is not None
+        changes: list[Change] = []
+        for message in messages:
+            value, time_ms = message.value(), message.timestamp()[1]
+            if (key := emitted_key(message.key(), earlier.layout)) is None:
+                continue
+            if value is not None and earlier.layout == "foreign key":
+                value = result_of(pack_value(time_ms, value))[1]
+            if value is None and earlier.has_other_windows:
+                value = b""  # It may have expired there, and lie in a window that is kept here.
+            changes.append((key, None if value is None else pack_value(time_ms, value)))
+        self._scratch.write(changes, StorePosition())
+
+    def advance(self, is_over: IsOver) -> None:
+        """Write one batch, right after a commit. Raises ProcessingError if an output refuses a row."""
+        share, rows = self._share, StoredRows(self._node, self._store)
+        number, step = share.progress.number, share.progress.step
+        share.task.progress.needs_commit = True
+        if self._emit is None:
+            share.progress = ResyncProgress(number, ResyncStep.DONE)
+            return
+        cursor = RowCursor(share.progress.head)
+        if step is ResyncStep.DELETING and self._scratch is not None:
+            scan = self._scan = self._scan or RowScan(self._scratch, cursor)
+            gone = (one for one in scan.batch(is_over) if self._is_gone(rows, one[0]))
+            updates: list[Update] = [
+                (key, Tombstone, max(unpack_value(stored)[0], rows.time_ms), None, None)
+                for key, stored in gone
+            ]
+        else:
+            step = ResyncStep.WRITING
+            scan = self._scan = self._scan or rows.scan(cursor)
+            updates = [rows.update(*one) for one in scan.batch(is_over) if self._is_due(rows, *one)]
+        self._scan = None  # After an error, the batch is read again.
+        self._emit(updates)
+        if scan.is_done:
+            share.progress = ResyncProgress(number, ResyncStep(step + 1))
+        else:
+            share.progress, self._scan = ResyncProgress(number, step, scan.cursor.head), scan
+
+    def _is_gone(self, rows: StoredRows, key: bytes) -> bool:
+        at = rows.store_key(key)
+        if self._store.get(at) is not None or rows.may_have_expired(key):
+            return False
+        if self._closed_at_ms is not None and rows.is_held_back(at, self._closed_at_ms):
+            return False  # It was never written.
+        try:
+            (self._node.key_serde or self._node.state_key_serde).decode(key)
+        except Exception:  # A serde may raise anything on invalid input.
+            log.warning(_OTHER_KEYS, self._node.name, key[:100], extra=RARELY)
+            return False
+        return True
+
+    def _is_due(self, rows: StoredRows, at: bytes, stored: bytes) -> bool:
+        """A window that has closed since the earlier version stopped is written already."""
+        time_ms = rows.time_ms if self._closed_at_ms is None else self._closed_at_ms
+        if rows.is_held_back(at, min(time_ms, rows.time_ms)):
+            return False
+        earlier = self.request.earlier
+        if self._scratch is None or earlier is None or not earlier.is_comparable:
+            return True
+        before = self._scratch.get(rows.emitted_key(at))
+        state = stored[TIMESTAMP_BYTES:] if self._node.folds else self._node.stored_value(stored)[1]
+        return before is None or before[TIMESTAMP_BYTES:] != state

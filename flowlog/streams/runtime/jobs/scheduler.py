@@ -1,0 +1,100 @@
+"""Decides which job takes a step in which task. It knows no kind of job, and does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
+from typing import Any, Final
+
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition
+
+from .job import Job, JobTools, Need
+
+WORK_S: Final = 0.25
+"""How long each job may work in one pass."""
+
+JobTable = Mapping[type[Job[Any]], Collection[type[Job[Any]]]]
+"""The jobs in the order in which they run. Each waits while the jobs beside it hold a task's input."""
+
+
+class Scheduler:
+    """Used by the task thread only."""
+
+    def __init__(self, table: JobTable, tools: JobTools) -> None:
+        self.is_busy = False
+        """Whether a job has worked in this pass, and so may have more to do at once."""
+        self._clock, self._barriers = tools.links.clock, tools.barriers
+        with ExitStack() as stack:
+            self._jobs = [stack.enter_context(closing(kind(tools))) for kind in table]
+            self._stack = stack.pop_all()
+        self._blockers = [[list(table).index(one) for one in kinds] for kinds in table.values()]
+        self._pending: list[Sequence[Share]] = [() for _ in table]
+
+    def close(self) -> None:
+        self._stack.close()
+
+    def join(self, task: Task, last: TaskPosition) -> list[Share]:
+        """See `JoinJobs`."""
+        return [job.join(task, last) for job in self._jobs]
+
+    def catch_up(self, topics: Collection[str]) -> None:
+        """See `Job.catch_up`."""
+        for job in self._jobs:
+            job.catch_up(topics)
+
+    def unfinished(self) -> list[str]:
+        """The names of the jobs that had work left at the last poll."""
+        return [job.name for job, shares in zip(self._jobs, self._pending, strict=True) if shares]
+
+    def poll(self, tasks: Collection[Task]) -> None:
+        """Call it in each pass before the tasks take input, which a job may now hold back."""
+        self._barriers.begin_pass()
+        by_job = list(zip(*[task.shares.all for task in tasks], strict=True))
+        self._pending = [
+            job.poll(by_job[at] if by_job else ()) for at, job in enumerate(self._jobs)
+        ]
+
+    def run(self, free_tasks: Callable[[], Collection[Task]], commit: Callable[[], None]) -> None:
+        """Let each job take its steps. `free_tasks` are those that may emit records now."""
+        self.is_busy = False
+        for job, blockers, pending in zip(self._jobs, self._blockers, self._pending, strict=True):
+            if pending:
+                free = [one for one in pending if not _is_blocked(one.task, blockers)]
+                self.is_busy |= self._run(job, free, free_tasks, commit)
+
+    def _run(
+        self,
+        job: Job[Any],
+        shares: Sequence[Share],
+        free_tasks: Callable[[], Collection[Task]],
+        commit: Callable[[], None],
+    ) -> bool:
+        needs = {one: need for one in shares if (need := job.need(one))}
+        if any(_waits_for_commit(one.task, need) for one, need in needs.items()):
+            commit()
+        free = set(free_tasks())
+        ready = [one for one, need in needs.items() if _is_ready(one.task, need, free)]
+        end_s = self._clock.monotonic_s() + WORK_S
+        has_worked = bool(ready) and job.run(ready, lambda: self._clock.monotonic_s() >= end_s)
+        if has_worked and any(needs[one] is Need.COMMIT for one in ready):
+            commit()
+        return has_worked
+
+
+def _is_blocked(task: Task, blockers: Sequence[int]) -> bool:
+    return any(task.shares.all[at].holds_input for at in blockers)
+
+
+def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
+    if need is Need.TURN:
+        return task.is_between_batches and task in free
+    return need is Need.NOTHING or task.is_at_commit
+
+
+def _waits_for_commit(task: Task, need: Need) -> bool:
+    """Whether a commit would make the task ready. None does while its async calls are running."""
+    if need is Need.NOTHING or not task.calls.may_go_on:
+        return False
+    return not (task.is_between_batches if need is Need.TURN else task.is_at_commit)
