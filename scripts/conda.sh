@@ -19,6 +19,18 @@ java_and_maven() {
   export PATH=$PWD/.venv-java/bin:$PATH JAVA_HOME=$PWD/.venv-java/lib/jvm
 }
 
+# Put Node.js and Go on the PATH, unless they are there.
+node_and_go() {
+  if ! command -v npm > /dev/null; then
+    conda_install .venv-node npm nodejs
+    export PATH=$PWD/.venv-node/bin:$PATH
+  fi
+  if ! command -v go > /dev/null; then
+    conda_install .venv-go go 'go-nocgo>=1.26'
+    export PATH=$PWD/.venv-go/bin:$PATH
+  fi
+}
+
 # Put PostgreSQL 18 at the end of the PATH, and name its folder for the tests that need that version.
 newest_postgres() {
   if [[ -z ${FLOWLOG_TEST_NEWEST_POSTGRES:-} ]]; then

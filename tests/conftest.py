@@ -22,9 +22,13 @@ from hypothesis import HealthCheck, Phase, settings
 from flowlog.broker.background_tasks import failure_counts
 from flowlog.records import native
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
+from tests.cpu_time import Recorder
 
 # Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+SLOW_TIMEOUT_S = 3_600
+"""For tests marked `slow`. All others have the timeout in pyproject.toml."""
 
 # A time limit on an example would make every test a timed one.
 UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -47,6 +51,8 @@ settings.load_profile("default")
 def pytest_configure(config: pytest.Config) -> None:
     if os.environ.get("FLOWLOG_CI") and native.codec is None:
         raise pytest.UsageError(f"CI must test the native codec: {native.why_missing}")
+    if path := os.environ.get("FLOWLOG_CPU_TIMES"):
+        config.pluginmanager.register(Recorder(Path(path).absolute()))
     # After `gc.freeze`, hypothesis cannot see who refers to its own random generator.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
     gc.set_threshold(20_000)  # With the default, collections take up to a fifth of the CPU time.
@@ -63,7 +69,10 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """With several processes the long files go first, so that none is left alone with one of them."""
+    for item in items:
+        if item.get_closest_marker("slow"):
+            item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))
+    # With several processes the long files go first, so that none is left alone with one of them.
     if hasattr(config, "workerinput"):
         long_ones = Path(__file__).parent / "e2e"
         items.sort(key=lambda item: long_ones not in item.path.parents)

@@ -1,4 +1,4 @@
-"""Record the CPU time of each test and its child processes: `--cpu-times FILE`.
+"""Record the CPU time of each test and its child processes, if FLOWLOG_CPU_TIMES names a file.
 
 The suites are limited by the CPU, and a test's duration depends on what runs beside it. The file
 gets one line of JSON for each test. `python -m tests.cpu_time FILE` lists the costliest test files.
@@ -59,15 +59,6 @@ class Recorder:
             line = {"test": item.nodeid, "cpu": round(cpu, 3), "seconds": round(seconds, 3)}
             with self.path.open("a") as file:
                 file.write(json.dumps(line) + "\n")
-
-
-def pytest_addoption(parser):
-    parser.addoption("--cpu-times", type=Path, help="append each test's CPU time to this file")
-
-
-def pytest_configure(config):
-    if path := config.getoption("--cpu-times"):
-        config.pluginmanager.register(Recorder(path.absolute()))
 
 
 def main(paths):

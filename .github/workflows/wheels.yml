@@ -27,7 +27,7 @@ jobs:
           python-version: "3.11"
       - if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install --yes patchelf
-      - run: scripts/release
+      - run: scripts/release --build-only
       - uses: actions/upload-artifact@v6
         with:
           name: dist-${{ matrix.runner }}
