@@ -34,6 +34,8 @@ class App(DeclaredApp):
         max_ahead: a record further ahead of both the clock and its stream does not move time, and
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.
+        leader_wait: after the leader of a busy partition has failed, windows and timers wait at most
+            this long for its producers to find the new one. "90s" unless given.
         replication_factor: of the topics that the app creates; the broker's default if None.
         accept_missing_input: the names of topics from which a backfill may compute results, although
             records have expired or were compacted; or of changelogs that have lost their first records.

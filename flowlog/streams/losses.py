@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final, Literal
 
-Kind = Literal["input", "deletes", "joined_rows", "keys", "results", "source", "target"]
+Kind = Literal["input", "deletes", "joined_rows", "keys", "late", "results", "source", "target"]
 
 MEANINGS: Final[Mapping[str, str]] = {
     "input": "input was deleted before the app read it",
     "deletes": "compaction may have removed deletes before a table read them",
     "joined_rows": "a join may have missed rows that were compacted or out of order",
     "keys": "equal keys have different bytes, so they have different rows and do not join",
+    "late": "records came too late for their windows or joins, and were dropped",
     "results": "results are older than their topic's retention, so the broker may delete them",
     "source": "a source has lost a file or a session, which may have had unread records",
     "target": "a sink's target was rolled back, and lacks rows",

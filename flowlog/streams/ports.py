@@ -192,6 +192,9 @@ class GroupInput(Protocol):
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         """A time at which the leader had no records beyond this result of `seen_ends`, or -inf."""
 
+    def leader_epoch(self, part: TopicPart) -> int:
+        """The last one that the client has heard of, or -1; does not block."""
+
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         """Have `confirmed_s` advance soon; does not block."""
 

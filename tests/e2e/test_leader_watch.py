@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import signal
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import flowlog as fl
@@ -17,9 +19,11 @@ from flowlog.client.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.transports.kafka.leader_watch import SILENT_S, LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
+from tests.e2e.transports import on_both_transports
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -116,3 +120,54 @@ def test_a_join_finds_the_row_that_a_new_leader_took(
         stack.callback(fourth.kill)
         wait_until(lambda: prices().leader != 4, what="a new leader")
         assert joined_after(b"3") == (b"3" if is_watched else b"2")
+
+
+@pytest.mark.slow
+@on_both_transports()
+def test_no_record_is_late_that_a_producer_held_for_a_frozen_leader(tmp_path: Path) -> None:
+    """The producer gives the leader up after 15 s, where librdkafka's default is 60 s."""
+    app, losses = fl.App("app", partitions=2), noted_losses()
+    ones = app.topic("in", value=int).by(str, name="keyed")
+    ones.count(name="seen", window=fl.tumbling("1s"), emit="close").to("out")
+
+    with ClusterProcess(tmp_path / "brokers") as cluster, ExitStack() as stack:
+        bootstrap = cluster.bootstrap
+        creator = AdminClient({"bootstrap.servers": bootstrap})
+        topic = NewTopic("in", 2, replica_assignment=[[1, 2, 3], [2, 3, 1]])
+        creator.create_topics([topic])["in"].result(30)
+        worker = stack.enter_context(RunningWorker(app, bootstrap, tmp_path / "state"))
+        worker.wait_until(worker.is_ready, "ready")
+        count = stack.enter_context(counting_committed(bootstrap, "out", 2))
+        producer = Producer({"bootstrap.servers": bootstrap, "socket.timeout.ms": 15_000})
+        sent: list[object] = []
+        delivered: list[object] = []
+
+        def send(timestamp_ms: int = 0) -> None:
+            for number in 0, 1:
+                sent.append(number)
+                producer.produce(
+                    "in",
+                    b"1",
+                    partition=number,
+                    timestamp=timestamp_ms,
+                    on_delivery=lambda error, _: delivered.append(error),
+                )
+            producer.flush(0.2)
+
+        def send_until(is_done: Callable[[], bool], what: str) -> None:
+            wait_until(lambda: bool(send() or is_done()), what=what, deadline_s=120)
+
+        send_until(lambda: count() > 1, "the first windows")
+        os.kill(cluster.brokers[2].pid, signal.SIGSTOP)
+        stack.callback(cluster.brokers[2].kill)
+        frozen_count = len(sent)
+        send_until(lambda: len(delivered) == len(sent) > frozen_count + 10, "delivered again")
+        total, others = len(sent), cluster.brokers[1].bootstrap
+        send(time.time_ns() // 10**6 + 60_000)
+
+        def counted() -> int:
+            return sum(int(one.value()) for one in read_committed(others, "out"))
+
+        worker.wait_until(lambda: bool(noted_losses() - losses) or counted() == total, "counted")
+        assert not noted_losses() - losses
+        assert not any(delivered)

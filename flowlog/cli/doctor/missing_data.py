@@ -34,7 +34,7 @@ def check_losses(activity: AppActivity) -> Iterator[Finding]:
 
 
 def check_left_out(activity: AppActivity) -> Iterator[Finding]:
-    """The steps are meant to leave these records out, so this is no warning."""
+    """Only counts: `check_losses` warns of late records that no `late=` topic keeps."""
     counts = [
         f"{count:,} {text} in {step.name}"
         for outcome, text in _LEFT_OUT.items()

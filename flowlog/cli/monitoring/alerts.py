@@ -236,7 +236,7 @@ ALERTS: Final = (
         "increase(flowlog_stream_losses_total[1h]) > 0 or (flowlog_stream_losses_total > 0"
         " unless flowlog_stream_losses_total offset 1h)",
         "Worker {{ $labels.instance }} of {{ $labels.app }} has noticed lost data: {{ $labels.kind }}.",
-        "`flowlog doctor APP` explains the kind of loss, and the worker's log names the topic or connector.",
+        "`flowlog doctor APP` explains the kind of loss, and the worker's log names the topic, step or connector.",
     ),
     Alert(
         "FlowlogWorkerDown",

@@ -10,6 +10,7 @@ from flowlog.base.text_values import plural
 from flowlog.client.cluster_admin import Problem
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
+from flowlog.streams.losses import MEANINGS
 
 from ..catalog import is_internal
 from ..context import Context
@@ -171,6 +172,13 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
         elif worker.report and worker.report.unready_reason == STUCK:
             detail = f"A call does not return. The log of {worker.address} has its line."
             yield Finding("error", f"A worker of {app} is stuck", detail, "apps", app)
+    losses = {
+        kind: one.address for one in activity.workers if one.report for kind in one.report.losses
+    }
+    for kind, address in losses.items():
+        detail = f"Since its start, the worker at {address} has noticed that"
+        detail += f" {MEANINGS.get(kind, kind)}. Its log has the details."
+        yield Finding("warning", f"The app {app} has lost data", detail, "apps", app)
     for one in activity.connectors:
         if one.state in ("retrying", "failed"):
             text = f"The {one.kind} {one.name} of {app} is {one.state}"

@@ -16,7 +16,7 @@ from flowlog.streams.deprecated import regroup_changes, warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
-from flowlog.streams.progress.horizon import TimeRules
+from flowlog.streams.progress.horizon import LEADER_WAIT_MS, TimeRules
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
 from flowlog.streams.serdes.formats.link import RegistryLink
@@ -77,6 +77,7 @@ class AppCore:
         version: int = 1,
         max_ahead: Duration | None = None,
         future_start: bool = True,
+        leader_wait: Duration | None = None,
         replication_factor: int | None = None,
         registry: str | Registry | None = None,
         accept_missing_input: Collection[str] = (),
@@ -98,7 +99,11 @@ class AppCore:
         self.version = version
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
-        self._time_rules = TimeRules(None if max_ahead is None else to_ms(max_ahead), future_start)
+        self._time_rules = TimeRules(
+            max_ahead_ms=None if max_ahead is None else to_ms(max_ahead),
+            future_start=future_start,
+            leader_wait_ms=LEADER_WAIT_MS if leader_wait is None else to_ms(leader_wait),
+        )
         if replication_factor is not None and (
             type(replication_factor) is not int or not 0 < replication_factor < 2**15
         ):

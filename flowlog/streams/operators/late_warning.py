@@ -6,6 +6,8 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
+from flowlog.streams.losses import note_loss
+
 from .rows import Row
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -39,6 +41,8 @@ class LateWarning:
 
     def __call__(self, rows: Sequence[Row]) -> None:
         self._count += len(rows)
+        if self._message in (_LATE, PARTLY_LATE):  # The others are processed all the same.
+            note_loss("late")
         if self._count >= 2 * self._warned_count:
             self._warned_count = self._count
             _, _, timestamp_ms, _, stream_time_ms = rows[-1]

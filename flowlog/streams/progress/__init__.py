@@ -1,6 +1,7 @@
 """How far a task has come, and what it may do next. No I/O and no clock: time is an argument.
 
 `InputProgress`: up to what moment has this partition been received completely?
+`Failover`: is it quiet only because its leader has failed?
 `Writers`: how far is each task that writes a repartition topic?
 `TaskProgress`: what may this task do now, what does it report, and what does it wait for?
 

@@ -15,14 +15,17 @@ TEST_AHEAD_MS: Final = 180 * DAY_MS
 """The default in `app.test()`, whose clock stands still while tests jump ahead to close windows."""
 FUTURE_GAP_MS: Final = 30 * DAY_MS
 """A stream in the future may always jump this far: the wall clock does not bridge its gaps."""
+LEADER_WAIT_MS: Final = 90_000
+"""By default, librdkafka's producer waits 60 s for a silent leader, and Java's 30 s."""
 
 
 @dataclass(frozen=True, slots=True)
 class TimeRules:
-    """The options `max_ahead` (None: the default) and `future_start` of an app."""
+    """The options `max_ahead` (None: the default), `future_start` and `leader_wait` of an app."""
 
     max_ahead_ms: int | None = None
     future_start: bool = True
+    leader_wait_ms: int = LEADER_WAIT_MS
     is_test: bool = False
 
     @property

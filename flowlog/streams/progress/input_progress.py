@@ -36,6 +36,7 @@ class InputProgress:
         "_reached_offset",
         "_started_s",
         "_taken_count",
+        "awaits_producers",
         "buffered_count",
         "complete_s",
         "confirmed_s",
@@ -58,6 +59,8 @@ class InputProgress:
         """From a pause until the next fetch."""
         self.is_cut_off = False
         """Whether the client cannot reach the leader, which may have more records."""
+        self.awaits_producers = False
+        """Whether time must not pass it, although it has no more records; see `Failover`."""
         self.received_offset = 0
         """The offset after the last message that was received."""
         self.end_offset = -1
@@ -262,6 +265,11 @@ class AllInputs(dict[str, InputProgress]):
     def is_drained(self) -> bool:
         """Like `is_idle`, but there may be records that the client cannot deliver yet."""
         return all(one.is_drained for one in self.values())
+
+    @property
+    def awaits_producers(self) -> bool:
+        """Whether the task must not count as idle, because a leader has failed."""
+        return any(one.awaits_producers for one in self.values())
 
     @property
     def hidden_s(self) -> float:

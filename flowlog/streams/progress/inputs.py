@@ -284,7 +284,7 @@ class Inputs:
         if any(not topic and topic.progress.has_more for topic in self.topics):
             return None
         waiting = [topic for topic in self.topics if topic]
-        if not waiting:
+        if not waiting or self._would_overtake_producers(waiting):
             return None
         first, end_ms = waiting[0], EVERYTHING
         if len(waiting) > 1 or min(topic.until_ms for topic in self.topics) < EVERYTHING:
@@ -308,6 +308,11 @@ class Inputs:
             for topic in self.topics:
                 topic.note_passed(first)
         return first.name, messages
+
+    def _would_overtake_producers(self, waiting: Sequence[InputTopic]) -> bool:
+        """Whether these topics would move time past one whose producers seek its new leader."""
+        is_awaited = any(one.progress.awaits_producers and not one for one in self.topics)
+        return is_awaited and not all(one.is_table for one in waiting)
 
     def _take_overdue(
         self, limit: int, allowed: Allowed | None

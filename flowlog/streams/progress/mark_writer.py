@@ -183,7 +183,11 @@ class MarkWriter:
                 if state in (BEHIND, NEAR_END):
                     processed_ms = self._processed_to_ms(stream_time_ms) - written.delay_ms
             is_quiet = self._is_quiet(topic) if is_direct else self._gets_only_rows(topic)
-            if is_quiet and self._keeps_up and not self.is_waking:
+            if (
+                is_quiet
+                and self._keeps_up
+                and not (self.is_waking or self._inputs.awaits_producers)
+            ):
                 state = IDLE
             if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
                 state = HOLDING

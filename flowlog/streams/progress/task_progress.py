@@ -117,6 +117,7 @@ class TaskProgress:
         """Causes come before their effects."""
         inputs, partition = self.inputs.items(), self._plan.task.partition
         yield from (Wait(Reason.LEADER, t, partition) for t, one in inputs if one.is_cut_off)
+        yield from (Wait(Reason.PRODUCERS, t, partition) for t, i in inputs if i.awaits_producers)
         yield from (self._transaction(topic) for topic, one in inputs if one.is_hiding)
         yield from (Wait(Reason.TABLE_LOAD, t, partition) for t, one in inputs if one.is_loading)
         yield self.upstream.wait_of_records(is_held=self._buffers.is_held)
@@ -244,6 +245,20 @@ class TaskProgress:
             self.needs_commit |= bool(self.marks.sent)  # Its readers have to wait.
         self.inputs[topic].is_cut_off = is_cut_off
 
+    @property
+    def timed_topics(self) -> list[str]:
+        """The inputs that other programs write, and whose records a step could find late."""
+        plan = self._plan
+        topics = (one for one in self.inputs if one not in plan.reads and one not in plan.tables)
+        return list(topics) if plan.needs_time else []
+
+    def note_failover(self, topic: str, *, awaits_producers: bool) -> None:
+        """Called periodically for the `timed_topics`; see `Failover`."""
+        if awaits_producers and not self.inputs[topic].awaits_producers:
+            self.marks.note_hidden_input(topic)
+            self.needs_commit |= bool(self.marks.sent)  # Its readers have to wait.
+        self.inputs[topic].awaits_producers = awaits_producers
+
     # Time passes
 
     def tick(self, now_s: float, *, is_draining: bool) -> None:
@@ -264,10 +279,12 @@ class TaskProgress:
         if now_s - conditions.error_s < TIMING.idle_s:
             self.idleness.note_input(now_s * 1000)
             return Due(None, ())
-        processed_s = self._recency.reached_s
+        processed_s, awaits_producers = self._recency.reached_s, self.inputs.awaits_producers
         if self.inputs.is_idle:
             processed_s = conditions.polls.polled_s(self._plan.task, self.inputs)
-            if processed_s * 1000 - self.idleness.since_ms >= TIMING.idle_s * 1000:
+        if self.inputs.is_idle or awaits_producers:
+            is_long = processed_s * 1000 - self.idleness.since_ms >= TIMING.idle_s * 1000
+            if is_long and not awaits_producers:
                 self.note_idle()
             elif not conditions.drain_request:
                 self.needs_commit |= self.marks.heartbeat()
@@ -275,7 +292,7 @@ class TaskProgress:
         lag_s = now_s - processed_s if has_all else inf
         return Due(
             lag_s if has_timers and not conditions.drain_request else None,
-            self.idleness.due_tables(processed_s * 1000, self.alerts),
+            () if awaits_producers else self.idleness.due_tables(processed_s * 1000, self.alerts),
         )
 
     def note_time(self, now_s: float, *, is_restoring: bool) -> None:

@@ -18,6 +18,12 @@ class Timing:
     """A record waits this long for a busy topic whose timestamps are behind, perhaps for good."""
     hidden_s: float = 0.25
     """A transactional producer nearly always hides its newest records. Older ones are a backlog."""
+    silent_s: float = 1.5
+    """A leader that has not answered for this long may have failed. A planned change is quicker."""
+    busy_s: float = 10.0
+    """A partition that got a record this long before its leader fell silent has producers."""
+    takeover_s: float = 2.0
+    """Within this time, a new leader has shown its epoch and the records of the old one."""
 
     # A worker's polls
 

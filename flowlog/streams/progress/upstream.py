@@ -24,8 +24,8 @@ _STALLED: Final = "windows and timers of task %s wait for %s. %s"
 _HINTS: Final = {
     Reason.HOLDING_WRITER: "It gets no input, but has open windows, unmatched records or timers: set"
     " idle_close= on that step, or put by= before it",
-    Reason.WRITER: "It sends nothing newer: is its worker missing or stuck, or are all its records"
-    " filtered out?",
+    Reason.WRITER: "It sends nothing newer: is its worker missing or stuck, has the leader of its input"
+    " failed, or are all its records filtered out?",
 }
 _OVERFLOW: Final = (
     "task %s cannot hold more records of %s while it waits for a slower partition, so it may"

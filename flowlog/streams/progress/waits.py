@@ -13,6 +13,7 @@ class Reason(StrEnum):
     """The values are fit for the label of a metric."""
 
     LEADER = "leader"
+    PRODUCERS = "producers"
     TRANSACTION = "transaction"
     TABLE_LOAD = "table_load"
     BACKLOG = "backlog"
@@ -23,6 +24,7 @@ class Reason(StrEnum):
 
 _TEXTS: Final = {
     Reason.LEADER: "the leader of {topic}-{partition}, which does not answer",
+    Reason.PRODUCERS: "the producers of {topic}-{partition} to find its new leader",
     Reason.TRANSACTION: "the records of {topic}-{partition} from offset {offset}",
     Reason.TABLE_LOAD: "the first rows of {topic}-{partition}",
     Reason.BACKLOG: "a backlog in {topic}-{partition}",

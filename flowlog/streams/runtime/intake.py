@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
 from math import inf
 from typing import Final
 
 from flowlog.streams.control.compaction import CompactionWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
+from flowlog.streams.progress.failover import Failover, LeaderView
 from flowlog.streams.progress.inputs import MANY_MESSAGES, scale_for
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.progress.sizes import Sizes
@@ -17,6 +19,13 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .links import Links
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_LEADER_FAILED: Final = (
+    "%s: the leader of %s-%d has failed. Windows and timers wait until its producers have found the"
+    " new one, at most %g s (leader_wait=)"
+)
 
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
@@ -41,6 +50,8 @@ class Intake:
         self._held_sizes: dict[TopicPart, Sizes] = {}
         """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
+        self._failovers: dict[TopicPart, Failover] = {}
+        """They outlast their tasks, which a failed broker often makes start again."""
         self._next_sample_s = self._next_ask_s = 0.0
         self._role = links.guard.role
         """As of the last samples: another role has other limits."""
@@ -175,13 +186,29 @@ class Intake:
         return bool(parts)
 
     def _check_leaders(self, now_s: float) -> None:
-        """Tell the tasks which of their partitions the client cannot fetch."""
+        """Tell the tasks which partitions the client cannot fetch, and whose leader has failed."""
         tasks = self._tasks.running.values()
         owners = {(topic, task.partition): task for task in tasks for topic in task.topics}
         fetched = owners.keys() - self._paused
         cut_off = self._reader.find_cut_off(fetched, now_s)
         for part, task in owners.items():
             task.progress.note_cut_off(part[0], is_cut_off=part in cut_off)
+        if wait_s := self._topics.topology.time_rules.leader_wait_ms / 1000:
+            timed = {(one, task.partition) for task in tasks for one in task.progress.timed_topics}
+            ends = self._reader.seen_ends(timed & fetched)
+            for part in timed:
+                if part in ends:
+                    self._follow_leader(part, ends[part], wait_s, now_s)
+                failover = self._failovers.get(part) if part in fetched else None
+                is_awaited = failover is not None and failover.awaits_producers(now_s)
+                owners[part].progress.note_failover(part[0], awaits_producers=is_awaited)
+
+    def _follow_leader(self, part: TopicPart, end: int, wait_s: float, now_s: float) -> None:
+        view = LeaderView(self._reader.leader_epoch(part), end, self._reader.confirmed_s(part, end))
+        if part not in self._failovers or self._failovers[part].is_outdated(now_s):
+            self._failovers[part] = Failover(view, wait_s)
+        elif self._failovers[part].note(view, now_s):
+            log.warning(_LEADER_FAILED, self._topics.topology.app, *part, wait_s)
 
     def _sample_ends(self, task: Task, now_s: float) -> None:
         """Give a task the high watermarks that the client saw last.

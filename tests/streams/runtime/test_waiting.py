@@ -8,6 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
 from flowlog.streams.progress.timing import TIMING
@@ -299,6 +300,108 @@ def test_a_writer_whose_leader_is_silent_is_behind(start, was_idle):
         for _ in range(9):
             run.step(after_s=0.21)
         assert run.marks()[-1] == state
+
+
+def windowed(*, by=str, topic_count=1, idle_close=None, **options):
+    app = fl.App("app", **options)
+    numbers = app.topic("in", value=int)
+    if topic_count == 2:
+        numbers = numbers.merge(app.topic("other", value=int))
+    numbers = numbers.by(by, name="keyed") if by else numbers
+    window = fl.tumbling("1s")
+    numbers.count(name="seen", window=window, emit="close", idle_close=idle_close).to("out")
+    return app
+
+
+def pass_time(run, seconds, counts=None):
+    for _ in range(round(seconds / 0.25)):
+        run.step(counts, after_s=0.25)
+
+
+def replace_leader(run, *, silent_s=4):
+    run.input.cut_off = {FIRST}
+    pass_time(run, silent_s)
+    run.input.cut_off, run.input.leader_epochs[FIRST] = set(), 1
+
+
+@pytest.mark.parametrize(
+    ("quiet_s", "silent_s", "leader_wait", "is_awaited"),
+    [
+        (0, 4, "15s", True),
+        (5, 4, "15s", True),
+        (0, 20, "15s", True),
+        (12, 4, "15s", False),
+        (0, 0, "15s", False),
+        (0, 4, "0s", False),
+    ],
+    ids=["busy", "slow producer", "long outage", "idle", "planned change", "switched off"],
+)
+def test_a_busy_partition_is_not_idle_after_its_leader_has_failed(
+    start, quiet_s, silent_s, leader_wait, is_awaited
+):
+    run = start(windowed(leader_wait=leader_wait), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    pass_time(run, quiet_s)
+    replace_leader(run, silent_s=silent_s)
+    count = len(run.marks())
+    pass_time(run, 14 if is_awaited else 1.5)
+    assert (IDLE in run.marks()[count:]) != is_awaited
+    if is_awaited:
+        assert str(run.task.progress.waits_for()) == "the producers of in-0 to find its new leader"
+        pass_time(run, 1.5)
+    assert run.marks()[-1] == IDLE
+
+
+@pytest.mark.parametrize(("after_s", "is_awaited"), [(0, True), (5, False)])
+def test_the_wait_ends_with_records_that_were_sent_to_the_new_leader(start, after_s, is_awaited):
+    run = start(windowed(), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    replace_leader(run)
+    pass_time(run, after_s)
+    run.step({FIRST: 1}, after_s=0.25)
+    pass_time(run, 1.5)
+    assert (run.marks()[-1] == IDLE) != is_awaited
+
+
+def test_idle_close_waits_for_the_producers_of_a_failed_leader(start):
+    run = start(windowed(by=None, idle_close="2s", leader_wait="8s"), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    replace_leader(run)
+    pass_time(run, 7)
+    assert run.sent == []
+    pass_time(run, 2)
+    assert run.sent == [("out", b"4")]
+
+
+@pytest.mark.parametrize("through", ["by", "merge"])
+@pytest.mark.parametrize(("leader_wait", "is_lost"), [(None, False), ("0s", True)])
+def test_no_record_is_late_that_a_producer_held_for_a_failed_leader(
+    start, through, leader_wait, is_lost
+):
+    if through == "by":
+        app, healthy = windowed(leader_wait=leader_wait), SECOND
+        parts = [(topic, n) for topic in app.topology().source_topics() for n in (0, 1)]
+    else:
+        app, healthy = windowed(by=None, topic_count=2, leader_wait=leader_wait), OTHER
+        parts = [FIRST, OTHER]
+    run, before = start(app, *parts), noted_losses()
+
+    def write(part, second):
+        run.write(part, row=(b"k", b"1", 1_700_000_000_000 + second * 1000, None, None))
+
+    for second in range(24):
+        write(healthy, second)
+        if second < 2:
+            write(FIRST, second)
+        run.input.cut_off = {FIRST} if 2 <= second < 6 else set()
+        run.input.leader_epochs[FIRST] = int(second >= 6)
+        pass_time(run, 1)
+    for second in range(2, 25):
+        write(FIRST, second)
+    write(healthy, 24)
+    pass_time(run, 4)
+    assert ([value for topic, value in run.sent if topic == "out"] == [b"2"] * 24) != is_lost
+    assert set(noted_losses() - before) == ({"late"} if is_lost else set())
 
 
 def test_a_task_keeps_up_with_a_partition_that_gets_only_aborted_transactions(start):

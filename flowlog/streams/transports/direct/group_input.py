@@ -146,6 +146,10 @@ class DirectInput(ClusterInput):
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         return self._fetcher.confirmed_s(part, seen_end)
 
+    def leader_epoch(self, part: TopicPart) -> int:
+        leader = self._fetcher.brokers.leader(part)
+        return -1 if leader is None else leader.epoch
+
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         self._fetcher.ask_leaders(parts)
 

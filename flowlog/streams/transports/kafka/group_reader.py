@@ -152,6 +152,9 @@ class GroupReader(ClusterInput):
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         return self._leaders.confirmed_s(part, seen_end)
 
+    def leader_epoch(self, part: TopicPart) -> int:
+        return self._leaders.epoch(part)
+
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         self._leaders.ask_now(parts)
 

@@ -50,6 +50,7 @@ class LeaderWatch:
         """Each leader's latest end offset, and when it arrived."""
         self._proofs: dict[TopicPart, tuple[int, float]] = {}
         """The same, with the time of the question: the end was no higher then."""
+        self._epochs: dict[TopicPart, int] = {}
         self._moved_s: dict[TopicPart, float] = {}
         """The consumer has fetched a new end offset since this time."""
         self._urgent: set[TopicPart] = set()
@@ -87,6 +88,10 @@ class LeaderWatch:
         """A time at which the leader had no records beyond the consumer's end offset, or -inf."""
         leaders_end, asked_s = self._proofs.get(part, (0, -inf))
         return max(self._moved_s.get(part, -inf), asked_s if leaders_end <= seen_end else -inf)
+
+    def epoch(self, part: TopicPart) -> int:
+        """The leader epoch in the latest answer, or -1."""
+        return self._epochs.get(part, -1)
 
     def ask_now(self, parts: Collection[TopicPart]) -> None:
         """Ask these leaders without waiting for them, unless the last such question is open."""
@@ -153,6 +158,7 @@ class LeaderWatch:
 
     def _note_answer(self, part: TopicPart, asked_s: float, future: Future[Any]) -> None:
         if future.exception() is None and future.result().offset != NO_RESPONSE:
+            self._epochs[part] = future.result().leader_epoch or 0  # None if it is not known.
             self._answers[part] = future.result().offset, time.monotonic()
             if asked_s > self._proofs.get(part, (0, -inf))[1]:
                 self._proofs[part] = future.result().offset, asked_s

@@ -103,6 +103,8 @@ class MemoryInput:
         self.poll_interval_s = int(interval_ms) / 1000
         self.cut_off: set[TopicPart] = set()
         """Partitions whose leader a test has silenced."""
+        self.leader_epochs: dict[TopicPart, int] = {}
+        """Of the partitions whose leader a test has replaced."""
         self._cluster = cluster
         self._machine = machine
         self._stop = stop
@@ -148,6 +150,9 @@ class MemoryInput:
 
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         return -inf if part in self.cut_off else self._cluster.clock.now_s
+
+    def leader_epoch(self, part: TopicPart) -> int:
+        return self.leader_epochs.get(part, 0)
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         """Leaders answer at once, or not at all."""

@@ -54,7 +54,7 @@ def test_an_answer_confirms_an_end_offset_as_of_its_question(
     for _ in range(2):
         unanswered.ask_now([PART])
     assert (admin.list_offsets.call_count, unanswered.confirmed_s(PART, 1)) == (1, -inf)
-    future.set_result(Mock(offset=2))
+    future.set_result(Mock(offset=2, leader_epoch=3))
     assert [unanswered.confirmed_s(PART, end) for end in (1, 2)] == [-inf, 7]
 
 

@@ -1,0 +1,77 @@
+"""Whether a partition is quiet only because its producers have not found its new leader yet.
+
+A producer waits for a silent leader until its request times out: a minute, by librdkafka's default.
+The worker reads from the new leader long before that, and finds nothing. If the partition counted as
+idle, time would pass it, and the records that the producer still holds would be late.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+
+from .timing import TIMING
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderView:
+    """What the client knows of a partition's leader.
+
+    epoch: -1 if it is not known.
+    confirmed_s: a time at which the leader had no records beyond `end_offset`, or -inf.
+    """
+
+    epoch: int
+    end_offset: int
+    confirmed_s: float
+
+
+class Failover:
+    """Follows the leaders of one partition.
+
+    A leader has failed if it fell silent, and the partition then got a new leader epoch. One that
+    hands over in good order is never silent, and it sends its producers on to the next.
+    """
+
+    def __init__(self, first: LeaderView, wait_s: float) -> None:
+        """`wait_s`: for how long after a failure the producers are waited for."""
+        self._wait_s = wait_s
+        self._epoch, self._end_offset = first.epoch, first.end_offset
+        self._confirmed_s = first.confirmed_s
+        self._noted_s = inf
+        self._written_s = -inf
+        """When the end offset last moved."""
+        self._silent_s = -inf
+        """When the leader was last found silent while the partition was busy."""
+        self._failed_s = -inf
+        """When the new leader was noticed; -inf once the producers are back."""
+
+    def note(self, view: LeaderView, now_s: float) -> bool:
+        """Called periodically while the partition is fetched; return whether a wait begins."""
+        self._noted_s = now_s
+        if self._is_silent(now_s):
+            self._silent_s = now_s
+        if view.end_offset > self._end_offset:
+            self._written_s = now_s
+            # The first records of a new leader may be the last ones that the old one took.
+            if self._confirmed_s >= self._failed_s + TIMING.takeover_s:
+                self._failed_s = -inf
+        has_failed = 0 <= self._epoch < view.epoch and now_s - self._silent_s < TIMING.takeover_s
+        if has_failed:
+            self._failed_s = now_s
+        self._epoch, self._end_offset = max(self._epoch, view.epoch), view.end_offset
+        self._confirmed_s = max(self._confirmed_s, view.confirmed_s)
+        return has_failed
+
+    def awaits_producers(self, now_s: float) -> bool:
+        """Whether the leader has failed, or may be failing, and the producers are not back."""
+        return now_s < self._failed_s + self._wait_s or self._is_silent(now_s)
+
+    def is_outdated(self, now_s: float) -> bool:
+        """Whether the partition was not fetched for so long that any wait would be over."""
+        return now_s - self._noted_s > self._wait_s + TIMING.busy_s
+
+    def _is_silent(self, now_s: float) -> bool:
+        """Whether the leader is silent, and the partition was busy when it last answered."""
+        busy_until_s = max(self._written_s + TIMING.busy_s, self._failed_s + self._wait_s)
+        return self._confirmed_s < min(busy_until_s, now_s - TIMING.silent_s)
