@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Context, Decimal
-from math import ceil, fsum, isfinite, log
+from math import ceil, inf, log, nan
 from typing import Any, Final
 
 from flowlog.schema.model import DECIMAL_SCALE
@@ -66,6 +66,9 @@ BINS: Final = Part(
     group_compute="{p} = [ceil(log(k) * per_log) + MIDDLE if k > 0 else bin_of(k) for k in {x}s]",
     group_store="for k in {p}: s.{p}[k] = s.{p}.get(k, 0) + 1",
 )
+_ROW_BIN: Final = "try: {p} = row_bin_of({x})\nexcept Exception: refuse_{p}({x})"
+ROW_BINS: Final = replace(BINS, compute=_ROW_BIN, undo_compute=_ROW_BIN)
+"""A table's row cannot be left out as a record can, so NaN and the infinities have bins too."""
 REGISTERS: Final = Part(
     sketches.Registers,
     {},
@@ -76,7 +79,6 @@ REGISTERS: Final = Part(
     group_store="for k in {p}: s.{p} = sketches.with_rank(s.{p}, *k)",
 )
 REMAINDERS: Final = Part(list[float], [], store="s.{p} = {p}", undo_store="s.{p} = {p}")
-CHECK_FINITE: Final = "if {x} != {x} or {x} in INFINITIES: refuse_undo({p!r}, {x})\n"
 
 
 def stored_type(kind: Any) -> Any:
@@ -100,7 +102,7 @@ def sum_part(kind: Any) -> Part:
         compute="{p} = s.{p} + {x}",
         store="s.{p} = {p}",
         merge="a.{p} += b.{p}",
-        undo_compute=CHECK_FINITE + "{p} = s.{p} - {x}",
+        undo_compute="{p} = s.{p} - {x}",
         undo_store="s.{p} = {p}",
         group_compute=_sum_lines("s.{p}", is_whole=is_whole),
         is_exact=is_whole,  # adding fractions in another order gives another last digit
@@ -117,7 +119,7 @@ def mean_part(kind: Any) -> Part:
         compute="{p} = s.{p}[0] + 1, s.{p}[1] + {x}",
         store="s.{p} = {p}",
         merge="a.{p} = a.{p}[0] + b.{p}[0], a.{p}[1] + b.{p}[1]",
-        undo_compute=CHECK_FINITE + "{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
+        undo_compute="{p} = s.{p}[0] - 1, s.{p}[1] - {x}",
         undo_store="s.{p} = {p}",
         group_compute=_sum_lines("s.{p}[1]", is_whole=total.is_exact),
         group_store="s.{p} = s.{p}[0] + {n}, {p}",
@@ -125,22 +127,18 @@ def mean_part(kind: Any) -> Part:
     )
 
 
-def exact_lines(which: str, rest: str, sign: str) -> str:
+def row_total_lines(which: str, rest: str, counts: str, sign: int) -> str:
+    """Adds a row's value to a sum or a mean, or subtracts it. `rest` is "" unless floats are summed."""
     total = "s.{p}" if which == "sum" else "s.{p}[1]"
-    line = f"{{p}}, {rest} = add_exactly({total}, s.{rest}, {sign}{{x}})"
-    return line if which == "sum" else line + "\n{p} = s.{p}[0] " + sign + " 1, {p}"
+    stored = f"{total}, {f's.{rest}' if rest else '[]'}, s.{counts}"
+    line = f"{{p}}, {rest or '_'}, {counts} = add_row({stored}, {{x}}, {sign})"
+    return line if which == "sum" else f"{line}\n{{p}} = s.{{p}}[0] + {sign}, {{p}}"
 
 
-def add_exactly(total: Any, rest: list[float], value: Any) -> tuple[Any, list[float]]:
-    """The sum of all three as the nearest float, and the floats that it lacks to be exact."""
-    rounded = total + value
-    if not isinstance(rounded, float) or not isfinite(rounded):
-        return rounded, rest
-    terms, parts = [total, *rest, value], []
-    while part := fsum(terms):
-        parts.append(part)
-        terms.append(-part)
-    return parts[0] if parts else 0.0, parts[1:]
+def not_finite_part(kind: Any) -> Part:
+    """See `row_sums.NotFinite`."""
+    total = sum_part(kind).type
+    return replace(REMAINDERS, type=tuple[int, int, int, total] | None, default=None)  # type: ignore[valid-type]  # made at run time
 
 
 def decimal_mean(count: int, total: Decimal | int, scale: int | None) -> Decimal:
@@ -215,6 +213,8 @@ def ranking_part(kind: Any) -> Part:
 
 
 _MIDDLE: Final = 1 << 20
+_INFINITE_BIN: Final = 2 * _MIDDLE
+_NAN_BIN: Final = _INFINITE_BIN + 1
 
 
 def quantile_functions() -> dict[str, Any]:
@@ -234,13 +234,22 @@ def quantile_functions() -> dict[str, Any]:
         number = ceil(log(abs(value)) * per_log) + _MIDDLE
         return number if value > 0 else -number
 
+    def row_bin_of(value: float) -> int:
+        if value != value:
+            return _NAN_BIN
+        if value in (inf, -inf):
+            return _INFINITE_BIN if value > 0 else -_INFINITE_BIN
+        return bin_of(value)
+
     def value_of(number: int) -> float:
         if number == 0:
             return 0.0
-        value: float = mapping.value(abs(number) - _MIDDLE)
+        value: float = inf if abs(number) == _INFINITE_BIN else mapping.value(abs(number) - _MIDDLE)
         return value if number > 0 else -value
 
     def quantile_of(bins: Mapping[int, int], level: float) -> float | None:
+        if _NAN_BIN in bins:
+            return nan
         rank = level * (_total(bins) - 1)
         seen = 0
         for number in sorted(bins):
@@ -253,6 +262,7 @@ def quantile_functions() -> dict[str, Any]:
         "MIDDLE": _MIDDLE,
         "per_log": per_log,
         "bin_of": bin_of,
+        "row_bin_of": row_bin_of,
         "quantile_of": quantile_of,
     }
 

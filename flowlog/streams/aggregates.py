@@ -39,26 +39,27 @@ from flowlog.streams.serdes.serde import Serde
 from . import sketches
 from .aggregate_parts import (
     BINS,
-    CHECK_FINITE,
     COUNT,
     REGISTERS,
     REMAINDERS,
+    ROW_BINS,
     Part,
-    add_exactly,
     collect_part,
     decimal_mean,
     distinct_part,
-    exact_lines,
     mean_part,
+    not_finite_part,
     one_value_part,
     quantile_functions,
     ranking_part,
+    row_total_lines,
     stored_type,
     sum_part,
 )
 from .column_functions import column_function
 from .operators.group_fold import GroupFold, GroupInput
 from .records import UNSET
+from .row_sums import add_row
 from .serdes.exact import atoms_of, proof_for
 from .serdes.packed import packer, unpacker
 from .serdes.probe import key_type_of
@@ -77,8 +78,10 @@ R = TypeVar("R")
 Of = str | Callable[[Any], Any]
 """A field of the value, or a function of it."""
 
-ROUNDED_OFF: Final = "rounded off "
-"""Begins the names of the state fields that are no columns: a stored state is complete without them."""
+_ROUNDED_OFF: Final = "rounded off "
+_NOT_FINITE: Final = "not finite "
+NO_COLUMNS: Final = (_ROUNDED_OFF, _NOT_FINITE)
+"""These begin the names of the state fields that are no columns: a stored state is complete without them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,8 +289,6 @@ class _Generator:
         self._aggregation = aggregation
         self._value_type = value_type
         self._constants: dict[str, Any] = {
-            "INFINITIES": (float("inf"), float("-inf")),
-            "refuse_undo": _refuse_undo,
             "add_in_order": partial(reduce, add),  # From Python 3.12, `sum` rounds differently.
         }
         self._reads: dict[Of, tuple[str, Any]] = {}
@@ -440,7 +441,7 @@ class _Generator:
                     )
                 return f"s.{mean}[1] / s.{mean}[0] if s.{mean}[0] else None"
             case "quantile":
-                bins = self._part(f"bins {known}", x, BINS)
+                bins = self._part(f"bins {known}", x, ROW_BINS if self._subtracts else BINS)
                 self._constants.update(ceil=ceil, log=log, **quantile_functions())
                 self._constants.setdefault(f"refuse_{bins}", partial(_refuse_number, name, known))
                 return f"quantile_of(s.{bins}, {column.level!r})"
@@ -457,15 +458,16 @@ class _Generator:
     def _total(self, which: str, known: str, x: str, kind: Any) -> str:
         """The state field of a sum or a mean.
 
-        Where floats are subtracted, another field keeps what was rounded off. Otherwise a large
-        row would take the small ones with it when it goes.
+        Where rows are subtracted, more fields keep what addition forgets; see `row_sums`.
         """
         part = sum_part(kind) if which == "sum" else mean_part(kind)
-        if self._subtracts and (kind is Any or float in types_in(kind)):
-            self._constants["add_exactly"] = add_exactly
-            rest = self._part(f"{ROUNDED_OFF}{which} {known}", x, REMAINDERS)
-            added, subtracted = (exact_lines(which, rest, sign) for sign in "+-")
-            part = replace(part, compute=added, undo_compute=CHECK_FINITE + subtracted)
+        if self._subtracts:
+            self._constants["add_row"], rest = add_row, ""
+            if kind is Any or float in types_in(kind):
+                rest = self._part(f"{_ROUNDED_OFF}{which} {known}", x, REMAINDERS)
+            counts = self._part(f"{_NOT_FINITE}{which} {known}", x, not_finite_part(kind))
+            added, subtracted = (row_total_lines(which, rest, counts, sign) for sign in (1, -1))
+            part = replace(part, compute=added, undo_compute=subtracted)
         return self._part(f"{which} {known}", x, part)
 
     def _count_distinct(self, name: str, known: str, x: str, kind: Any) -> str:
@@ -624,13 +626,6 @@ def _may_be(kind: Any, classes: tuple[type, ...]) -> bool:
 def _refuse_number(column: str, field: str, value: Any) -> NoReturn:
     problem = f"{column}: {field} is {value!r:.60}, and a quantile needs finite numbers"
     raise ValueError(f"{problem}; filter such records out") from None
-
-
-def _refuse_undo(part: str, value: Any) -> NoReturn:
-    raise ValueError(
-        f"{part}: a row with {value} has changed, and that value cannot be subtracted; filter such"
-        " rows out before `by`, and run flowlog app reset"
-    )
 
 
 def _atoms(kind: Any) -> frozenset[type] | None:

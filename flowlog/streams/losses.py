@@ -9,7 +9,9 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final, Literal
 
-Kind = Literal["input", "deletes", "joined_rows", "keys", "late", "results", "source", "target"]
+Kind = Literal[
+    "input", "deletes", "joined_rows", "keys", "late", "results", "source", "sums", "target"
+]
 
 MEANINGS: Final[Mapping[str, str]] = {
     "input": "input was deleted before the app read it",
@@ -19,6 +21,7 @@ MEANINGS: Final[Mapping[str, str]] = {
     "late": "records came too late for their windows or joins, and were dropped",
     "results": "results are older than their topic's retention, so the broker may delete them",
     "source": "a source has lost a file or a session, which may have had unread records",
+    "sums": "a sum that an earlier release made NaN stays NaN until its table is rebuilt",
     "target": "a sink's target was rolled back, and lacks rows",
 }
 

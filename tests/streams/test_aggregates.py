@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import statistics
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -9,6 +10,7 @@ from decimal import Decimal
 from typing import Any, TypedDict
 from uuid import UUID
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -98,14 +100,54 @@ def test_what_was_added_can_be_taken_out_again(kept: list[Click], undone: list[C
     assert state == fold(ready, kept)
 
 
-@pytest.mark.parametrize("column", [fl.sum, fl.mean])
-@pytest.mark.parametrize("number", [float("nan"), float("-inf"), Decimal("NaN"), Decimal("Inf")])
-def test_a_number_that_is_not_finite_is_not_subtracted(column, number):
-    ready = fl.agg(result=column("x")).for_values(TypedDict("Row", {"x": type(number)}))
-    state = fold(ready, [{"x": 1}, {"x": number}])
-    state = ready.undo("groups")(state, {"x": 1})
-    with pytest.raises(ValueError, match="cannot be subtracted"):
-        ready.undo("groups")(state, {"x": number})
+numbers = st.lists(st.sampled_from(["nan", "inf", "-inf", "1", "-2.5", "0.25"]), max_size=5)
+
+
+@pytest.mark.parametrize("kind", [float, Decimal, int, Any])
+@given(kept=numbers, undone=numbers)
+def test_numbers_that_are_not_finite_are_subtracted_too(kind, kept, undone):
+    columns = fl.agg(total=fl.sum("x"), mean=fl.mean("x"), most=fl.quantile("x", 1))
+    ready = columns.for_values(TypedDict("Row", {"x": kind}), subtracts=True)
+    number, serde = Decimal if kind is Decimal else float, ready.state_serde
+    state = fold(ready, [{"x": number(text)} for text in undone + kept])
+    for text in undone:
+        state = ready.undo("groups")(serde.decode(serde.encode(state)), {"x": number(text)})
+    result, values = ready.result(state), list(map(float, kept))
+    assert float(result["total"]) == pytest.approx(sum(values), nan_ok=True)
+    if values:
+        most = math.nan if "nan" in kept else max(values)
+        assert float(result["mean"]) == pytest.approx(sum(values) / len(values), nan_ok=True)
+        assert result["most"] == pytest.approx(most, rel=2 * ACCURACY, nan_ok=True)
+
+
+def test_a_sum_that_was_too_large_for_a_float_comes_back():
+    ready = fl.agg(total=fl.sum("x")).for_values(TypedDict("Row", {"x": float}), subtracts=True)
+    state, undo = fold(ready, [{"x": x} for x in (0.5, 1e308, 1e308, 1e308)]), ready.undo("groups")
+    totals = [ready.result(undo(state, {"x": 1e308}))["total"] for _ in range(3)]
+    assert totals == [math.inf, 1e308, 0.5]
+
+
+@pytest.mark.parametrize("stored", [math.nan, math.inf])
+def test_a_sum_that_an_earlier_release_left_not_finite_is_reported(stored, caplog):
+    ready = fl.agg(total=fl.sum("x")).for_values(TypedDict("Row", {"x": float}), subtracts=True)
+    old = msgspec.msgpack.encode({"rounded off sum x": [], "sum x": stored})
+    state = ready.update(ready.state_serde.decode(old), {"x": 1.0})
+    assert (repr(ready.result(state)["total"]), caplog.text) == (repr(stored), "")
+    assert math.isnan(ready.result(ready.undo("groups")(state, {"x": stored}))["total"])
+    assert "flowlog app rebuild" in caplog.text
+
+
+def test_a_corrected_nan_row_gives_the_right_sum():
+    app = fl.App("app", on_error=fl.dlq())
+    rows = app.table("rows", value=float).by(lambda _: "all", name="grouped")
+    totals = app.table(rows, name="totals", agg=fl.agg(total=fl.sum(lambda x: x * 1.0)))
+    with app.test() as t:
+        t.send("rows", 2.0, key="a")
+        t.send("rows", math.nan, key="b")
+        assert math.isnan(t.table(totals)["all"]["total"])
+        t.restart(wipe_state=True)
+        t.send("rows", 3.0, key="b")
+        assert t.table(totals)["all"] == {"total": 5.0}
 
 
 def test_what_cannot_be_undone_says_so() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from flowlog.streams.aggregates import ROUNDED_OFF
+from flowlog.streams.aggregates import NO_COLUMNS
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.windows.kinds import window_text
@@ -29,7 +29,7 @@ def state_form(node: StoreNode, serde: Serde[Any] | None = None) -> str:
         value = "json"
     window = window_text(node.window)
     names = field_names(serde.type) if value in ("json", "agg") else ()
-    fields = ",".join(sorted(name for name in names if not name.startswith(ROUNDED_OFF)))
+    fields = ",".join(sorted(name for name in names if not name.startswith(NO_COLUMNS)))
     return f"{_kind(node.state_key_serde)} {value} {window} {fields}".rstrip()
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.aggregates import ROUNDED_OFF, ReadyAggregation
+from flowlog.streams.aggregates import NO_COLUMNS, ReadyAggregation
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
@@ -164,7 +164,7 @@ class FoldNode(UserStateNode):
             return []
         known = msgspec.msgpack.decode(state)
         names = [field.encode_name for field in msgspec.structs.fields(self.state_serde.type)]
-        return [name for name in names if name not in known and not name.startswith(ROUNDED_OFF)]
+        return [name for name in names if name not in known and not name.startswith(NO_COLUMNS)]
 
     def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
         return _without_shapes(then) if self.may_have_shapes else then
