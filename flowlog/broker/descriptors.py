@@ -27,16 +27,6 @@ class DescriptorPlan(NamedTuple):
     connections_max: int
 
 
-def raise_limit() -> None:
-    """Raise the soft descriptor limit to the hard one; only if the broker owns the process."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        except (OSError, ValueError):  # macOS reports "unlimited" but rejects it.
-            return
-
-
 def descriptor_limit() -> int:
     """How many descriptors this process may have open at once."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

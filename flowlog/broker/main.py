@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from flowlog.base.logs import say
+from flowlog.base.open_files import raise_limit
 from flowlog.broker.cluster.joining import as_only_voter
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import PLAINTEXT, ListenerConfig
 from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE
-from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause

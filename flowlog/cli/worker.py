@@ -103,10 +103,8 @@ def _run_one(app: str, own: WorkerSettings) -> int:
     settings = options.current().settings()
     loaded = load_app(app)
     from flowlog.base.own_process import stop_event
-    from flowlog.broker.descriptors import raise_limit
     from flowlog.running.workers import new_worker
 
-    raise_limit()  # each table's partition needs some files
     worker = new_worker(loaded, settings, own)
     try:
         with stop_event() as stop:

@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
+from flowlog.base import open_files
 from flowlog.base.own_process import rare_garbage_collection, undone_in_children
 from flowlog.base.text_files import data_path
 from flowlog.client.choice import Choice, choose_transport
@@ -26,6 +27,7 @@ from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.control.matches import may_pass
+from flowlog.streams.errors import StateError
 from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
@@ -39,7 +41,7 @@ from flowlog.streams.runtime.tasks.task_set import (
     OpenStore,
     rocks_opener,
 )
-from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
+from flowlog.streams.state.budget import DEFAULT_MEMORY, OPEN_FILES_MIN, StateMemory
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.login_watch import LoginWatch
@@ -143,14 +145,17 @@ class Worker(ServedWorker):
             ProcessingError: a step raised and its policy is to stop.
             FlowlogError: the cluster cannot be reached at start, or refuses for good.
         """
+        open_files.raise_limit()  # Each partition of each table needs some files.
         tuning = rare_garbage_collection() if owns_process else nullcontext()
         with tuning, undone_in_children(self._release_port):
             try:
                 with self._logins.watching(stop) as own_stop:
                     self._transport.cluster.metadata()  # A wrong address fails at once.
                     self._keep_running(own_stop)
-            except FlowlogError as error:
-                if error.code == NOT_ALLOWED:
+            except Exception as error:
+                if open_files.is_out_of_files(error):
+                    raise self._out_of_files() from error
+                if isinstance(error, FlowlogError) and error.code == NOT_ALLOWED:
                     error.hint = "an administrator can grant all that the app needs"
                     error.try_command = grant_app_command(self._transport.settings.user)
                 raise
@@ -158,6 +163,14 @@ class Worker(ServedWorker):
                 self.connectors.close()
                 self._stop_queries()
                 self._reporter.close()
+
+    def _out_of_files(self) -> StateError:
+        return StateError(
+            f"the worker has reached its limit of {open_files.current_limit():,} open files. Each"
+            f" partition of a table needs about {OPEN_FILES_MIN} of them",
+            hint="raise the hard limit (ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile in"
+            " Docker), or share the partitions among more workers",
+        )
 
     def _keep_running(self, stop: threading.Event) -> None:
         """Run sessions until `stop` is set. Only the first start gives up on transient errors."""
