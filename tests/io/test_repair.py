@@ -12,9 +12,11 @@ import pytest
 
 import flowlog as fl
 from flowlog.cli.apps import load_app
+from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.runtime.connectors import sinking
 from flowlog.streams.stored.sink_positions import SinkCommit
+from flowlog.streams.transports.memory.log import Transaction
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation.commands import reset, resync_sink
 
@@ -40,6 +42,29 @@ class Database:
     def restore(self, dump):
         with closing(sqlite3.connect(self.path)) as connection:
             connection.executescript(f"DROP TABLE out; DROP TABLE flowlog_offsets; {dump}")
+
+
+class Folder:
+    def __init__(self, folder):
+        self.path = folder / "out"
+        self.sink = fl.io.parquet(self.path, max_rows=1)
+
+    def values(self):
+        import pyarrow.parquet as pq
+
+        return sorted(pq.read_table(self.path)["value"].to_pylist())
+
+
+class Lake:
+    def __init__(self, folder):
+        self.catalog = {"uri": f"sqlite:///{folder}/catalog.db", "warehouse": f"file://{folder}"}
+        self.sink = fl.io.iceberg("lake", "shop.out", properties=self.catalog, max_rows=1)
+
+    def values(self):
+        from pyiceberg.catalog.sql import SqlCatalog
+
+        with closing(SqlCatalog("lake", **self.catalog)) as catalog:
+            return sorted(catalog.load_table("shop.out").scan().to_arrow()["value"].to_pylist())
 
 
 class OwnSink:
@@ -251,26 +276,55 @@ def test_the_checksum_in_the_target_decides_without_the_group(tmp_path):
         site.refusal("the cluster has lost")
 
 
-@thorough
-def test_a_target_without_checksums_needs_a_decision_once_its_group_has_expired():
-    with closing(Site(target := OwnSink(), "topic")) as site:
+def expire_group(site):
+    site.stop()
+    site.cluster.group("shop.out-sink").offsets.clear()
+
+
+@pytest.mark.parametrize("make", [Folder, OwnSink, pytest.param(Lake, marks=thorough)])
+def test_a_sink_goes_on_after_its_group_has_expired(tmp_path, make, caplog):
+    with closing(Site(target := make(tmp_path), "topic")) as site:
         site.work([0])
+        expire_group(site)
+        site.work([1])
+        site.stop()
+        assert target.values() == [0, 1]
+        assert ("has lost its offsets" in caplog.text) == (make is OwnSink)
+        site.resync(accepts_gap=True)  # The release 0.2.0 asked for this.
+        site.work([2])
+        site.stop()
+        assert target.values() == [0, 1, 2]
+
+
+@pytest.mark.parametrize("make", [Folder, pytest.param(Lake, marks=thorough)])
+def test_files_have_a_checksum_that_shows_a_restore_without_the_group(tmp_path, make):
+    with closing(Site(make(tmp_path), "topic")) as site:
+        site.work([0])
+        site.stop()
         backup = site.back_up()
         site.work([1])
         site.restore(backup)
         site.send([2, 3])
-        site.cluster.group("shop.out-sink").offsets.clear()
-        for _ in range(2):
-            site.refusal("has lost its offsets")
-        target.rows.clear()
-        site.resync(is_emptied=True)
-        site.work([4])
-        site.stop()
-        site.cluster.group("shop.out-sink").offsets.clear()  # This time nothing was restored.
-        assert "out --accept-gap" in site.refusal("has lost its offsets")
-        site.resync(accepts_gap=True)
-        site.work([5])
-        assert target.values() == [0, 2, 3, 4, 5]
+        expire_group(site)
+        site.refusal("the cluster has lost")
+
+
+@pytest.mark.parametrize("unwritten_count", [0, 5])
+def test_a_sink_goes_on_if_only_a_marker_has_expired_with_its_group(unwritten_count):
+    with closing(Site(target := OwnSink(), "topic")) as site:
+        transaction = Transaction(site.cluster.clock.now_s)
+        site.cluster.write("numbers", (b"a", b"0", 10**12, None, None), 0, transaction)
+        site.cluster.end_transaction(transaction, is_aborted=False)
+        site.work()
+        expire_group(site)
+        for _ in range(unwritten_count):
+            site.cluster.write("numbers", (b"a", b"9", 10**12, None, None), 0, None)
+        site.admin.delete_records({Partition("numbers", 0): 2 + unwritten_count})
+        if unwritten_count:
+            site.refusal("but it starts at")
+        else:
+            site.work([1])
+            assert target.values() == [0, 1]
 
 
 @pytest.mark.parametrize(

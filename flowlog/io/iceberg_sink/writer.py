@@ -98,6 +98,12 @@ class IcebergWriter:
         found = {one: self._offset_in(table, one) for one in self._run.partitions}
         return {partition: offset for partition, offset in found.items() if offset is not None}
 
+    def stored_checksums(self) -> Mapping[int, int]:
+        with self._connection.mapped_errors():
+            stored = self._connection.load(self._name).properties
+        names = {one: self._property(one, "checksum") for one in self._run.partitions}
+        return {partition: int(stored.get(name, 0)) for partition, name in names.items()}
+
     def write(self, batch: SinkBatch) -> None:
         rows, keys = self._tuples_of(batch)
         with self._connection.mapped_errors():
@@ -151,7 +157,8 @@ class IcebergWriter:
                     snapshot.delete_data_file(file)
                 for file in changes.added:
                     snapshot.append_data_file(file)
-            transaction.set_properties(offset if _is_legacy(table) else offset | {_FORMAT: "2"})
+            stored = offset | {self._property(batch.partition, "checksum"): str(batch.checksum)}
+            transaction.set_properties(stored if _is_legacy(table) else stored | {_FORMAT: "2"})
 
     def _load_for(self, batch: SinkBatch) -> Any:
         table = self._connection.load(self._name)
@@ -187,8 +194,8 @@ class IcebergWriter:
         text = table.properties.get(self._property(partition))
         return None if text is None else int(text)
 
-    def _property(self, partition: int) -> str:
-        return f"flowlog.offset.{self._run.id}.{partition}"
+    def _property(self, partition: int, kind: str = "offset") -> str:
+        return f"flowlog.{kind}.{self._run.id}.{partition}"
 
 
 def _is_legacy(table: Any) -> bool:

@@ -1,12 +1,13 @@
 """How a partition's files appear exactly once, given only "create if absent".
 
-    _flowlog/SINK/PARTITION/FIRST-NEXT-RANDOM.staged    1. the rows, hidden from readers
+    _flowlog/SINK/PARTITION/FIRST-NEXT-TOKEN.staged     1. the rows, hidden from readers
     _flowlog/SINK/PARTITION/FIRST.commit                2. created if absent; names the staged file
     part-SINK-PARTITION-FIRST-NEXT.parquet              3. the staged file, moved
 
 FIRST is the offset that the partition had before, and NEXT the one that it has afterwards. Of the
 workers that go on from FIRST, one creates the commit. Whoever finds the newest commit finishes step 3.
 So the offset does not depend on the Parquet files, and their owner may delete them.
+TOKEN is random, and ends with a dot and the batch's checksum, except in releases before 0.3.0.
 """
 
 from __future__ import annotations
@@ -32,10 +33,12 @@ class PartitionCommits:
         self._partition = partition
         self._folder = f"{STATE_FOLDER}/{sink}/{partition}"
         self._prefix = f"part-{sink}-{partition}-"
+        self.checksum = 0
+        """That of the commit which was last recovered or made; 0 if it has none."""
 
     def recover(self) -> int | None:
         """Finish the newest commit, and return its next offset. None if nothing was written."""
-        commits = _commits_in(self._store.sizes(self._folder))
+        commits, self.checksum = _commits_in(self._store.sizes(self._folder)), 0
         if not commits:  # They may have been deleted.
             files = [one for one in self._store.sizes("", self._prefix) if one.endswith(".parquet")]
             return _next_offset_in(max(files).removeprefix(self._prefix)) if files else None
@@ -43,16 +46,19 @@ class PartitionCommits:
         if staged is None:
             raise self._overtaken()
         self._publish(staged.decode())
+        self.checksum = int(staged.decode().removesuffix(".staged").partition(".")[2] or 0)
         return _next_offset_in(staged.decode())
 
-    def commit(self, first: int, next_offset: int, content: bytes | None) -> None:
+    def commit(
+        self, first: int, next_offset: int, content: bytes | None, checksum: int = 0
+    ) -> None:
         """Move the offset, and add a file unless `content` is None.
 
         Raises:
             RuntimeError: another worker has gone on from `first`.
         """
         store, folder = self._store, self._folder
-        staged = f"{first:020}-{next_offset:020}-{uuid.uuid4().hex}.staged"
+        staged = f"{first:020}-{next_offset:020}-{uuid.uuid4().hex}.{checksum}.staged"
         commit = f"{first:020}.commit"
         if content is not None:
             store.create(f"{folder}/{staged}", content)
@@ -65,6 +71,7 @@ class PartitionCommits:
             raise self._overtaken()
         if content is not None:
             self._publish(staged)
+        self.checksum = checksum
         lost = [one for one in names if one.endswith(".staged") and int(one[:20]) <= first]
         for name in {*commits[:-_KEPT_COMMITS], *lost} - {staged}:
             store.delete(f"{folder}/{name}")

@@ -64,9 +64,13 @@ class ParquetWriter:
         found = {partition: one.recover() for partition, one in self._commits.items()}
         return {partition: offset for partition, offset in found.items() if offset is not None}
 
+    def stored_checksums(self) -> Mapping[int, int]:
+        return {partition: one.checksum for partition, one in self._commits.items()}
+
     def write(self, batch: SinkBatch) -> None:
         content = self._encode(batch) if batch.rows else None
-        self._commits[batch.partition].commit(batch.stored_offset or 0, batch.next_offset, content)
+        commits = self._commits[batch.partition]
+        commits.commit(batch.stored_offset or 0, batch.next_offset, content, batch.checksum)
 
     def _encode(self, batch: SinkBatch) -> bytes:
         tuple_of = self._tuple_of

@@ -282,12 +282,17 @@ class SinkWriter(Protocol):
 
 
 @runtime_checkable
-class RepairableWriter(SinkWriter, Protocol):
-    """An open sink that also stores checksums, and that can empty its target."""
+class ChecksumWriter(SinkWriter, Protocol):
+    """An open sink that also stores checksums, which show whether the cluster has lost its records."""
 
     def stored_checksums(self) -> Mapping[int, int]:
         """The `checksum` of each partition's last batch, stored together with its offset."""
         ...
+
+
+@runtime_checkable
+class RepairableWriter(ChecksumWriter, Protocol):
+    """An open sink that also stores checksums, and that can empty its target."""
 
     def may_start_over(self) -> bool:
         """False if the target may have rows of other sinks, or if other data depends on its rows."""

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.connectors.protocols import RepairableWriter, SinkRun, SinkWriter
+from flowlog.streams.connectors.protocols import ChecksumWriter, SinkRun, SinkWriter
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.sink_positions import (
     GENERATION_SIZE,
@@ -22,6 +22,7 @@ from flowlog.streams.stored.sink_positions import (
     is_checksum_for,
 )
 from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.wire.unread import MARKERS_MAX
 
 from .connector_log import ConnectorLog, ResultsRepeated, SinkMoved
 
@@ -58,13 +59,13 @@ class SinkStart:
 
     problem: why it must not go on; "" if it may. The offset is then the nearest possible one.
     is_fork: the problem is that the target has records which the cluster has lost.
-    hint: for a problem that a restore of the target does not solve.
+    is_unchecked: the group has lost its offsets, and no checksum shows that the target lacks nothing.
     """
 
     commit: SinkCommit
     problem: str = ""
     is_fork: bool = False
-    hint: str = ""
+    is_unchecked: bool = False
 
 
 def run_of(sink: DeclaredSink, topic_id: str, partitions: Sequence[int]) -> SinkRun:
@@ -94,7 +95,7 @@ def survey_sink(
     """Ask the target first: another worker may move it, but only after telling the cluster."""
     stored, topic = writer.stored_offsets(), sink.topic.name
     positions = dict(stored or {})
-    checksums = writer.stored_checksums() if isinstance(writer, RepairableWriter) else {}
+    checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
     commits, log = read_sink_commits(admin, sink, topic_id), ConnectorLog(admin, sink.app).read()
     resets = log.find(ResultsRepeated, topic, topic_id) if sink.repeats_after_reset else []
     held = admin.offset_ranges([Partition(topic, number) for number in numbers])
@@ -159,27 +160,19 @@ def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
     if any(one.after_absence and facts.number in one.starts for one in later):
         problem = f"the target is from before the app ran without the sink, and {where} lacks the changes of that time"
         return SinkStart(commit, problem)
-    if commit.is_placeholder and _lacks_evidence(facts, offset):
-        problem = (
-            f"the target has {where} up to offset {offset}, but the group {sink.group} has lost its"
-            " offsets, so it is unknown whether the cluster still has the same records"
-        )
-        hint = (
-            "if the cluster was not restored since the sink's last write, nothing is missing: go on"
-            f" with flowlog sink resync FILE.py {sink.name} --accept-gap. Otherwise leave out"
-            " --accept-gap, to write the target anew"
-        )
-        return SinkStart(commit, problem, hint=hint)
+    is_unchecked = commit.is_placeholder and _lacks_evidence(facts, offset)
     commit = replace(commit, is_placeholder=False)
     is_claimed = commit.claimed is not None and commit.written_offset <= commit.claimed <= held.end
     if facts.keeps_positions and (not is_claimed or facts.has_claimed_record is False):
         commit = replace(commit, claimed=offset, checksum=0)
-    return SinkStart(commit)
+    return SinkStart(commit, is_unchecked=is_unchecked)
 
 
 def _lacks_evidence(facts: SinkPartition, offset: int) -> bool:
     """Whether the sink would pass over records, although no checksum shows that the target has them."""
-    return facts.position is not None and offset > facts.held.start and not facts.has_target_record
+    if facts.position is None or facts.has_target_record:
+        return False
+    return offset > min(facts.held.start, facts.position % GENERATION_SIZE)
 
 
 def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
@@ -205,6 +198,8 @@ def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
         last = SinkCommit(offset, claimed=min(claimed, held.end))
     elif position == last.position and offset < held.start <= last.offset:
         offset = held.start  # Only markers and aborted records were deleted.
+    elif last.is_placeholder and not sink.owns_topic and 0 < held.start - offset <= MARKERS_MAX:
+        offset = held.start  # Probably the same, but only the group knew. See `_lacks_evidence`.
     return replace(last, offset=offset, position=position, generation=generation)
 
 

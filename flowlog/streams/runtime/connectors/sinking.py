@@ -21,8 +21,8 @@ from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.connectors.protocols import (
     BadRow,
     BadRowError,
+    ChecksumWriter,
     ConnectorError,
-    RepairableWriter,
     SinkBatch,
     SinkRow,
     SinkRun,
@@ -62,6 +62,11 @@ REBALANCE_WAIT_S: Final = 3.0
 _MESSAGE_BYTES: Final = 300
 _VALUE: Final = methodcaller("value")
 COMMIT_WAIT_S: Final = 10.0
+_UNCHECKED: Final = (
+    "sink %s goes on in %s-%d from its target's offset, as its group has lost its offsets. If the"
+    " cluster was restored since the sink's last write, or the last records expired unwritten, the"
+    " target lacks records: run flowlog sink resync FILE.py %s"
+)
 
 
 def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
@@ -174,6 +179,8 @@ class _SinkFeeder:
         for facts in survey_sink(self._admin, sink, self._writer, self._topic_id, self._partitions):
             start, self._keeps_offsets = start_of(sink, facts), facts.keeps_positions
             is_group_new |= facts.commit is None or facts.commit.is_placeholder
+            if start.is_unchecked:
+                log.warning(_UNCHECKED, sink.name, self._name, facts.number, sink.name)
             if not start.problem:
                 self._commits[facts.number] = start.commit
                 continue
@@ -371,7 +378,7 @@ class _SinkFeeder:
         """The target keeps its offset and its checksum."""
         before, writer = self._commits[partition], self._writer
         position = position_of(generation, before.written_offset)
-        checksums = writer.stored_checksums() if isinstance(writer, RepairableWriter) else {}
+        checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
         self._write_batch(
             SinkBatch(partition, rows, before.position, position, checksums.get(partition, 0))
         )
@@ -439,4 +446,4 @@ def _misfit(sink: DeclaredSink, start: SinkStart) -> ConnectorError:
         remedy = f"write it anew: {command}. With --accept-gap the target keeps its rows"
     else:
         remedy = f"go on without these records: {command} --accept-gap"
-    return ConnectorError(start.problem, hint=start.hint or f"{restore}, or {remedy}")
+    return ConnectorError(start.problem, hint=f"{restore}, or {remedy}")
