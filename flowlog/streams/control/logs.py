@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from flowlog.client.bounded import read_records
 from flowlog.streams.dead_letters import Entry, ReplayLog
 from flowlog.streams.formats import EXTENDED_FORMAT
 from flowlog.streams.ports import Admin
@@ -62,6 +63,19 @@ def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
     """Oldest first; see `topology.definition`."""
     entries = ControlLog(admin, definition_topic(app), Definition).read().entries
     return tuple(one for one in entries if one.id)
+
+
+def upgrade_time_ms(admin: Admin, app: str) -> int | None:
+    """When the app first ran with 0.2.0 or later; None unless it has run with 02b56778 before."""
+    ranges = admin.offset_ranges(admin.partitions([definition_topic(app)]))
+    upgraded_ms, was_earlier = None, False
+    for record in read_records(admin, ranges):
+        stores = msgspec.json.decode(record.value or b"{}", type=Definition).stores
+        if any(one.outputs is None for one in stores.values()):  # Only later releases have them.
+            upgraded_ms, was_earlier = None, True
+        elif was_earlier and upgraded_ms is None:
+            upgraded_ms = record.timestamp_ms
+    return upgraded_ms
 
 
 def record_definition(

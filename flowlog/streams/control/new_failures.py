@@ -26,13 +26,20 @@ from flowlog.streams.topology.topology import Topology
 from .carried_letters import LetterCarrier
 from .control_log import SETTINGS
 from .creating import create
+from .inventory import kind_of
 from .letters import READ_AGAIN, AppLetters, refuse_unsent_commands
+from .logs import read_definitions, upgrade_time_ms
 from .rebuild_input import survey_input
+from .state_changes import unreadable_history
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
 KEPT_BYTES: Final = 1 << 30
 _APPENDED_AT_ONCE: Final = 5_000
+_UNNOTED: Final = (
+    "%s leaves out failing records from before the upgrade: %d. Probably %s has skipped them too, but"
+    " its earlier release did not note that. The new workers' logs name them"
+)
 
 
 def prepare_failure_topic(admin: Admin, topology: Topology, *, is_live: bool) -> bool:
@@ -126,12 +133,21 @@ class BuildFailures:
         )
 
         counts, examples, again = Counter[str](), dict[str, str](), dict[str, Letter]()
+        noted_from_ms, newer = self._noted_from_ms(), Counter[str]()
+        self._unnoted_count = 0
+        """The failures that are let pass, because the live version may have skipped their records."""
         for failure, letter in self._matches():
             if letter is not None:
                 again[letter.identity] = failure
             else:
                 counts[failure.step] += 1
+                time_ms = int(failure.field("timestamp") or failure.record.timestamp_ms)
+                newer[failure.step] += noted_from_ms is None or time_ms > noted_from_ms
                 examples.setdefault(failure.step, shortened(" ".join(failure.error.split()), 200))
+        # If most records fail, the new code is the likelier cause.
+        if counts.total() - newer.total() <= max(1, _read_count(admin, live) // 2):
+            self._unnoted_count, counts = counts.total() - newer.total(), +newer
+        self._may_be_unnoted = counts != +newer
         self.new = [FailedStep(step, n, examples[step]) for step, n in counts.most_common()]
         self.new += [
             FailedStep("unknown steps", one.start - self._start, f"{part.topic} no longer has them")
@@ -149,8 +165,9 @@ class BuildFailures:
     def refuse_new(self) -> None:
         """Raises StateError, REBUILD_FAILURES, if the next version has committed any new failure."""
         if found := "; ".join(f"{x.count:,} in {x.step} ({x.error})" for x in self.new):
+            known = "are not known to have failed" if self._may_be_unnoted else "did not fail"
             raise StateError(
-                f"records fail in {self._topology.app} that did not fail in {self._live}: {found}",
+                f"records fail in {self._topology.app} that {known} in {self._live}: {found}",
                 code="REBUILD_FAILURES",
                 hint="make the new code read the old records, and rebuild again; or pass"
                 " --accept-failures to switch to tables that lack these records",
@@ -186,10 +203,12 @@ class BuildFailures:
         Returns `PreviousVersion.failure_offset`.
         """
         admin, old = self._admin, failure_topic(self._live)
+        if self._unnoted_count:
+            log.warning(_UNNOTED, self._topology.app, self._unnoted_count, self._live)
         self._store.carry(self._carried)
         accepted = (
             failure.with_fields(input=given, switch=switch)
-            for failure, letter in (self._matches() if self.new else ())
+            for failure, letter in (self._matches() if self.new or self._unnoted_count else ())
             if not letter
             and failure.field("destination")
             and (given := self._carrier.accepted(failure))
@@ -204,6 +223,18 @@ class BuildFailures:
                 (x.with_fields(destination=x.record.topic, switch=switch) for x in lacking),
             )
         return offset
+
+    def _noted_from_ms(self) -> int | None:
+        """The live version may have skipped records up to this time without a note.
+
+        None if it has noted all, or if the new types explain why old records fail.
+        """
+        admin, live = self._admin, self._live
+        if not _ranges(admin, failure_topic(live)):  # It does not skip.
+            return None
+        if unreadable_history(self._topology, read_definitions(admin, live)):
+            return None
+        return upgrade_time_ms(admin, live)
 
     def _matches(self) -> Iterator[tuple[Letter, Letter | None]]:
         failures = (
@@ -232,6 +263,11 @@ def release_letters(admin: Admin, app: str, switch: str) -> int:
         )
         _append(admin, topic, letters)
     return counts.total()
+
+
+def _read_count(admin: Admin, app: str) -> int:
+    """How many offsets of its inputs a version has read."""
+    return sum(max(0, one.offset) for one in admin.commits(app) if not kind_of(app, one.topic))
 
 
 def _create(admin: Admin, topic: str) -> None:

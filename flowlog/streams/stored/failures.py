@@ -1,7 +1,7 @@
 """A version's failure topic: the failures that are in no dead-letter topic. Rebuilds compare them.
 
-Its records have the headers of dead letters. That of a skipped record has only `step`, `exception` and
-`record`, a digest. While a version is being built, its dead letters go there whole, with `destination`.
+Its records have the headers of dead letters. That of a skipped record has only `step`, `exception`,
+`timestamp` and `record`, a digest. While a version is being built, its dead letters go there whole, with `destination`.
 Before a switch, the command adds copies of letters with `switch`: to the new version those that it
 releases afterwards, and to the old version those that are open, for a rollback.
 See docs/decisions/0101-new-failures-stop-a-rebuild.md.
@@ -34,10 +34,11 @@ def defer(records: Container[str], message: Any) -> None:
 def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | None) -> Headers:
     """The headers that note a skipped record. `row` stands in where there is no message."""
     if message is None:
-        digest = _digest(None, row[0], row[2], ()) if row else ""
+        digest, time_ms = (_digest(None, row[0], row[2], ()), row[2]) if row else ("", "")
     else:
-        digest = _digest_of(message)
+        digest, time_ms = _digest_of(message), message.timestamp()[1]
     fields = {"step": step, "exception": type(error).__qualname__, "record": digest}
+    fields["timestamp"] = str(time_ms)
     return [(PREFIX + name, text.encode()) for name, text in fields.items()]
 
 

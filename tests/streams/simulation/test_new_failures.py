@@ -1,14 +1,18 @@
 """A rebuild does not switch if records fail in the new version that did not fail in the live one."""
 
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 
 import pytest
+from msgspec import structs
 
 import flowlog as fl
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.control_log import ControlLog
+from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.logs import VersionLog, read_definitions
 from flowlog.streams.errors import StateError
-from flowlog.streams.topology.names import failure_topic
+from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.names import definition_topic, failure_topic
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 from tests.streams.simulation.shop import Shop
@@ -87,6 +91,51 @@ class TaxedOrder:
 
 def fail(value: object) -> int:
     raise ValueError("no")
+
+
+@pytest.mark.parametrize("on_error", ["skip", fl.dlq()], ids=["skip", "dlq"])
+@pytest.mark.parametrize(
+    ("failing", "problem"),
+    [({2}, ""), ({2, 9}, "did not fail in shop: 1 in"), (range(6), "are not known to have failed")],
+    ids=["as before", "a later record too", "most records"],
+)
+def test_a_record_that_an_earlier_release_has_skipped_is_no_new_failure(
+    on_error, failing, problem, caplog
+):
+    def counting(version, on_error, failing):
+        app = fl.App("shop", version=version, on_error=on_error, partitions=1)
+        numbers = app.topic("numbers", value=int)
+        numbers.filter(lambda n: n not in failing or fail(n), name="good").count(name="n").to("out")
+        return app
+
+    old = counting(1, "skip", {2})
+    with closing(WorkerSimulation(old, 0, faults=Faults(slows_workers=False))) as simulation:
+        admin, simulation.cluster.trims = simulation.admin, True
+
+        def send(*numbers):
+            for number in numbers:
+                simulation.write(
+                    "numbers", (b"k", b"%d" % number, admin.clock.now_ms(), None, None)
+                )
+            simulation.settle(0.5)
+
+        simulation.start_workers(1)
+        send(*range(6))
+        # The release 02b56778 wrote no notes, and definitions without outputs.
+        admin.delete_records(admin.end_offsets(admin.partitions([failure_topic("shop")])))
+        [definition] = read_definitions(admin, "shop")
+        stores = {"n": structs.replace(definition.stores["n"], outputs=None)}
+        log = ControlLog(admin, definition_topic("shop"), Definition)
+        log.append(structs.replace(definition, stores=stores), definition)
+        send()
+        send(9)
+
+        with pytest.raises(StateError, match=problem) if problem else nullcontext():
+            rebuild(simulation, counting(2, on_error, failing))
+        assert VersionLog(admin, "shop").refresh().live == (1 if problem else 2)
+        assert ("from before the upgrade: 1" in caplog.text) == (not problem)
+        if not problem and on_error != "skip":
+            assert len(AppLetters(admin, "shop", None).read()) == 1
 
 
 def test_a_new_required_field_stops_the_switch():
