@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -138,6 +139,62 @@ def check(kind: str, emit: Any, steps: list[Any]) -> None:
         assert t.table(health.ever)["all"] == {"n": ever}
         for table in "all-rows", "error-rows", "shares", "alarms":
             assert stored_count(t, table) <= 2 * last_count
+
+
+@pytest.mark.parametrize("way", ["agg", "fold", "steps between", "count", "changes"])
+@pytest.mark.parametrize("emit", ["close", "update"])
+def test_closed_hopping_windows_count_once_in_the_same_windows(way, emit, caplog) -> None:
+    app, window = fl.App("app"), fl.hopping(50, every=10)
+    words = app.topic("words", value=str).by(str, name="by-word")
+    closed = words.count(
+        name="counts", window=window, emit="update" if way == "changes" else "close"
+    )
+    if way == "steps between":
+        closed = closed.filter(bool, name="some").map(int, name="same", value=int)
+    groups, options = closed.by(lambda _: "all", name="all"), {"window": window, "emit": emit}
+    if way == "count":
+        totals = groups.count(name="totals", **options)
+    elif way in ("fold", "changes"):
+
+        @app.table(groups, **options)
+        def totals(total: int, count: int) -> int:
+            return total + count if way == "fold" else max(total, count)
+
+    else:
+        groups = groups.filter(bool, name="again") if way == "steps between" else groups
+        totals = app.table(groups, name="totals", agg=fl.agg(n=fl.sum(int)), **options)
+    totals.to("totals")
+
+    records = [("abc"[time_ms % 3], time_ms) for time_ms in range(100, 200, 7)]
+    with pytest.deprecated_call() if way == "changes" else nullcontext():
+        app.topology()
+    with app.test(partitions=2) as t:
+        for word, time_ms in records + [(word, ms) for ms in (1000, 2000) for word in "abcdefgh"]:
+            t.send("words", word, timestamp=time_ms)
+        found = {start: n for (_, start), n in latest(t, "totals").items() if start < 900}
+    for start in range(60, 200, 10):
+        counts = Counter(word for word, time_ms in records if start <= time_ms < start + 50)
+        wanted = {"count": len(counts), "fold": counts.total(), "changes": max(counts.values())}
+        assert found.pop(start) == wanted.get(way, {"n": counts.total()})
+    assert (found, caplog.text) == ({}, "")
+
+
+@pytest.mark.parametrize("way", ["shared by", "function", "other window"])
+def test_hopping_windows_that_count_several_times_are_named(way, caplog) -> None:
+    app, window = fl.App("app"), fl.hopping(50, every=10)
+    closed = app.topic("words", value=str).count(name="counts", window=window, emit="close")
+    if way == "function":
+
+        @app.stream(closed)
+        def groups(count: int) -> fl.Rec[str, int]:
+            return fl.rec(count, key="all")
+
+    else:
+        groups = closed.by(lambda _: "all", name="all")
+        groups.to("out")
+    groups.count(name=way[:5], window=fl.hopping(500, every=50) if way[0] == "o" else window)
+    app.topology()
+    assert ("in several of its own windows" in caplog.text) == (way != "other window")
 
 
 def test_a_row_stays_while_its_partner_in_a_join_may_still_come() -> None:

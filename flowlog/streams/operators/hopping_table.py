@@ -114,14 +114,17 @@ class HoppingTable(WindowTable):
 
 
 class HoppingRowsTable(WindowTable):
-    """Groups rows that are hopping windows: each goes only to the window that starts at its time."""
+    """Groups rows or records that are hopping windows: each goes to the one that starts at its time."""
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         for row in rows:
-            key, _, start_ms, _, stream_time_ms = row
-            assert key is not None, "a row without a group is not repartitioned"
-            if self._window.is_closed(start_ms, stream_time_ms):
+            key, _, timestamp_ms, _, stream_time_ms = row
+            # An earlier release may have left records in flight that have other times.
+            start_ms = timestamp_ms - timestamp_ms % self._window.every_ms
+            if key is None:
+                self.dropped_count += 1
+            elif self._window.is_closed(start_ms, stream_time_ms):
                 self.late.append(row)
             else:
                 self._fold_into([self._entry(key, start_ms)], row)

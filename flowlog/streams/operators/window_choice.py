@@ -35,10 +35,12 @@ def make_window_table(
     stream_time_ms: int,
     on_failure: OnFailure,
     cache_entries: int = CACHE_ENTRIES,
+    takes_windows: bool = False,
 ) -> WindowTable | SessionTable | SlidingTable:
     """The operator for the window, on a store as of the last commit.
 
     `stream_time_ms` is the task's at that commit; -1 before any record.
+    `takes_windows`: each record is one of these windows, and has its start as its time.
     """
     options: dict[str, Any] = {
         "emit": emit,
@@ -52,7 +54,7 @@ def make_window_table(
         return SlidingTable(store, serde, fold, window, **options)
     if isinstance(window, CustomWindow):
         return CustomTable(store, serde, fold, window, **options)
-    if isinstance(window, HoppingWindow) and fold.folds_rows:
+    if isinstance(window, HoppingWindow) and (fold.folds_rows or takes_windows):
         return HoppingRowsTable(store, serde, fold, window, **options)
     is_shared = fold.merges_exactly and emit.when in (When.COMMIT, When.CLOSE)
     if isinstance(window, HoppingWindow) and is_shared:

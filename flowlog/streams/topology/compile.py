@@ -49,6 +49,7 @@ from .nodes import (
     source_topics,
 )
 from .patterns import check_patterns
+from .regrouped_windows import match_regrouped_windows
 from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
 from .resources import DeclaredResource, check_resources
 from .topics import Topic, TopicPattern
@@ -107,6 +108,7 @@ def compile_topology(
     _check_aggregate_topics(nodes)
     _check_own_topics(nodes)
     update_joined_tables_at_once(nodes)
+    match_regrouped_windows(nodes)
     policies = [on_error, *(node.on_error for node in nodes), *(c.on_error for c in connectors)]
     dead_letters = {one.topic or dlq_topic(app) for one in policies if isinstance(one, Dlq)}
     _check_partitioners([*nodes, *global_tables], declared, dead_letters)

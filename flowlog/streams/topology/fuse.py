@@ -500,6 +500,8 @@ class Fuser(CodeWriter):
             self._indent = outside
             return
         cursor = self._value_only(cursor)
+        if node.moves_to_window_start:
+            cursor = self._at_window_start(cursor)
         key = self._name_for("key")
         function = self._function_of(node, node.key_of, "key_of")
         encode = self._constant("encode", _known(node.key_serde, node).encode)
@@ -513,14 +515,19 @@ class Fuser(CodeWriter):
         self._line(f"keyless({self._constant('step', node.name)})")
         self._indent = outside
 
+    def _at_window_start(self, cursor: Cursor) -> Cursor:
+        """The timestamp of a hopping window lies in several windows: say which is meant."""
+        time = self._name_for("time")
+        self._line(f"{time} = int.from_bytes({cursor.key}[-{START_BYTES}:])")
+        return replace(cursor, time=time)
+
     def _regroup(self, node: TableKeyNode, cursor: Cursor) -> None:
         """Always directly follows a table: `raw` and `old` are the row's new and old bytes."""
         outside = self._indent
         key, change = self._name_for("key"), self._name_for("change")
         function = self._constant("regroup", regrouper(node))
-        if _is_grouped_by_hops(node):  # The timestamp lies in several windows: say which is meant.
-            cursor = replace(cursor, time=self._name_for("time"))
-            self._line(f"{cursor.time} = int.from_bytes(key[-{START_BYTES}:])")
+        if _is_grouped_by_hops(node):
+            cursor = self._at_window_start(cursor)
         self._open(f"for {key}, {change} in {function}(raw, old):")
         self._children_of_pair(node, cursor, key=key, value=change)
         self._indent = outside

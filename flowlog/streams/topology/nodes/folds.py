@@ -58,6 +58,7 @@ class FoldNode(UserStateNode):
 
     merge: the user's function that merges two states; sessions need it.
     folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
+    takes_windows: its records are hopping windows like its own; see `regrouped_windows`.
     """
 
     input_value_serde: Serde[Any] | None
@@ -68,6 +69,7 @@ class FoldNode(UserStateNode):
     merge: Callable[[Any, Any], Any] | None = None
     emit: Emit = ON_UPDATE
     folds_rows: bool = False
+    takes_windows: bool = False
     undo: Callable[..., Any] | None = None
     undo_takes_context: bool = False
 
@@ -168,6 +170,10 @@ class FoldNode(UserStateNode):
 
     def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
         return _without_shapes(then) if self.may_have_shapes else then
+
+    def row_fold(self) -> Callable[[Any, tuple[Any, Any]], Any]:
+        """Applies a row's change to a state, outside of a task. Its functions must take no `ctx`."""
+        return _row_fold(self, None)
 
     def _fold(self, context: StepContext) -> Fold:
         fold = self._unchecked_fold(context)
@@ -296,7 +302,7 @@ class WindowedFoldNode(FoldNode):
             isinstance(self.window, HoppingWindow) and merges_exactly
         )
         is_quiet = self.emit.when in (When.COMMIT, When.CLOSE)
-        return super().group_fold if has_panes and is_quiet else None
+        return super().group_fold if has_panes and is_quiet and not self.takes_windows else None
 
     def check(self) -> None:
         if (
@@ -325,6 +331,7 @@ class WindowedFoldNode(FoldNode):
             self._fold(context),
             self.window,
             emit=self.emit,
+            takes_windows=self.takes_windows,
             stream_time_ms=context.now_ms,
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
@@ -424,7 +431,7 @@ def _with_context(function: Callable[..., Any], context: Ctx) -> Callable[[Any, 
     return call
 
 
-def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], Any]:
+def _row_fold(node: FoldNode, context: Ctx | None) -> Callable[[Any, tuple[Any, Any]], Any]:
     """A fold that subtracts the old row from the state and adds the new one."""
     function, undo, init = node.function, node.undo, node.init
     if node.aggregation is not None:
@@ -433,9 +440,9 @@ def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], 
     if function is None:
         return partial(_count_rows, node.name)
     assert undo is not None, "checked when the topology was compiled"
-    if node.takes_context:
+    if context is not None and node.takes_context:
         function = _with_context(function, context)
-    if node.undo_takes_context:
+    if context is not None and node.undo_takes_context:
         undo = _with_context(undo, context)
 
     def fold(state: Any, change: tuple[Any, Any]) -> Any:

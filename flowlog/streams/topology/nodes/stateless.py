@@ -141,10 +141,14 @@ class MergeNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class KeyNode(Node):
-    """Gives records a new key; without a function they keep theirs and are only repartitioned."""
+    """Gives records a new key; without a function they keep theirs and are only repartitioned.
+
+    moves_to_window_start: its records are windows, and get their start as their time.
+    """
 
     key_of: Callable[[Any], Any] | None
     partitions: int | None = None
+    moves_to_window_start: bool = False
 
     replay_role = "key"
     changes_key = keeps_values = passes_on = takes_replays = True
