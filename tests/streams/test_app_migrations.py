@@ -8,6 +8,7 @@ from msgspec import structs
 import flowlog as fl
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.change_plan import doubts
+from flowlog.streams.control.change_survey import survey_change
 from flowlog.streams.control.inventory import take_inventory
 from flowlog.streams.control.reset import FROM_START, plan_reset, survey_reset
 from flowlog.streams.control.state_changes import unreadable_history
@@ -359,6 +360,30 @@ def test_a_renamed_field_of_an_event_is_refused_until_there_is_an_upcast():
         def _(paid: old) -> new:
             return new(paid.cents, paid.fee)
 
+        t.deploy(app)
+        assert t.state(accounts, "a", version=1) == Cents(97)
+
+
+def test_a_renamed_event_class_is_named_until_there_is_an_upcast(caplog):
+    old, new = (make_dataclass(x, [("cents", int), ("fee", int)]) for x in ("Paid", "Charged"))
+    app, accounts = bank(old)
+    with app.test() as t:
+        t.execute(accounts, "a", Pay(100))
+        app, accounts = bank(new)
+        for _ in "before", "after it has run":
+            [finding] = survey_change(t._worker.admin, app.topology()).findings
+            assert "no longer has the event class Paid" in finding.message
+            caplog.clear()
+            t.deploy(app)
+            assert finding.message in caplog.text
+            t.execute(accounts, "a", Pay(100))
+        app, accounts = bank(new)
+
+        @accounts.upcast
+        def _(paid: old) -> new:
+            return new(paid.cents, paid.fee)
+
+        assert survey_change(t._worker.admin, app.topology()).findings == []
         t.deploy(app)
         assert t.state(accounts, "a", version=1) == Cents(97)
 

@@ -7,7 +7,7 @@ metadata, and other topics are recognized by name.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -37,6 +37,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .left_connectors import find_left_connectors
 from .logs import read_definitions
+from .regrouped_rows import unaffected_groups
 from .reset_lock import read_attempts
 
 _KINDS: Final = ("changelog", "repartition")
@@ -60,6 +61,7 @@ class Inventory:
     moving_to: the partition count of an unfinished repartitioning; -1 if the lock does not say yet
         which command has taken it.
     left_connectors: see `find_left_connectors`; needs the code.
+    unaffected_groups: see `regrouped_rows`; needs the code.
     """
 
     app: str
@@ -75,6 +77,7 @@ class Inventory:
     unlisted_topics: frozenset[str] = frozenset()
     moving_to: int = 0
     left_connectors: Mapping[str, str] = field(default_factory=dict)
+    unaffected_groups: frozenset[str] = frozenset()
 
     @property
     def has_first_format(self) -> bool:
@@ -214,7 +217,7 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
     own, unused = used - owners.keys(), found - used - owners.keys()
     watched = set() if topology is None else own | set(topology.source_topics())
     described = admin.describe_topics(watched & counts.keys())
-    return Inventory(
+    inventory = Inventory(
         app,
         positions,
         counts,
@@ -229,6 +232,10 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         _moving_to(admin, app) if reset_topic(app) in counts else 0,
         {} if topology is None else find_left_connectors(admin, topology, counts),
     )
+    if topology is None or topology.app != app:
+        return inventory
+    unaffected = unaffected_groups(admin, topology, inventory.definition)
+    return replace(inventory, unaffected_groups=unaffected)
 
 
 def _moving_to(admin: Admin, app: str) -> int:

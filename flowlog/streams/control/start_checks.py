@@ -46,7 +46,7 @@ from .history_checks import late_histories
 from .inventory import Inventory
 from .left_connectors import left_connector_warnings
 from .resync import last_positions
-from .state_changes import event_problems, migrated_tables, row_problems
+from .state_changes import event_problems, migrated_tables, removed_events, row_problems
 
 _BACKFILL: Final = "give it backfill=True before its first start"
 
@@ -60,6 +60,7 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     yield from _refusals(topology, inventory)
     yield from _offset_warnings(topology, inventory)
     yield from _code_warnings(topology, inventory, now)
+    yield from removed_events(inventory.definition, now)
     yield from left_connector_warnings(inventory.left_connectors)
 
 
@@ -93,7 +94,7 @@ def _code_warnings(
         yield ChangeFinding("", message, hint=rebuild_hint(topology.app))
     migrated = migrated_tables(topology, inventory.definition, now)
     changes = [one for one in compare(inventory.definition, now) if one.store not in migrated]
-    changed = {one.store for one in changes if one.kind == "code"}
+    changed = {one.store for one in changes if one.kind == "code"} - inventory.unaffected_groups
     yield from _late_outputs(topology, inventory, changes)
     for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
         message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
@@ -499,8 +500,10 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
         start = f"{name} has changed, but its state was computed with"
         if change.kind == "wiring":
             yield needs_recompute(name, f"{start} {detail}", code="STEP_CHANGED", cheaper=UNDO)
-        elif change.kind == "row function" and (
-            detail in (KEY_FUNCTION, KEY_FIELD) or name not in migrated
+        elif (
+            change.kind == "row function"
+            and name not in inventory.unaffected_groups
+            and (detail in (KEY_FUNCTION, KEY_FIELD) or name not in migrated)
         ):
             cheaper = _refill_hint(stored[name])
             yield needs_recompute(

@@ -153,6 +153,19 @@ def event_problems(topology: Topology, before: Definition) -> Iterator[StateErro
             )
 
 
+def removed_events(before: Definition, now: Definition) -> Iterator[ChangeFinding]:
+    """Warnings for event classes that are gone. States stay right, and none may have been stored."""
+    for name, new in now.stores.items():
+        old = before.stores.get(name, new)
+        for tag in removed_classes(old.events, new.events) if old.events and new.events else ():
+            yield ChangeFinding(
+                name,
+                f"aggregate {name} no longer has the event class {tag}: its history, a rebuild and a"
+                " reset fail at each stored event of that class",
+                hint=f"keep the class {tag}, and convert it with @{name.replace('-', '_')}.upcast",
+            )
+
+
 def unreadable_history(topology: Topology, definitions: Iterable[Definition]) -> dict[str, str]:
     """By input topic, why records that the app's earlier types describe would fail or be misread.
 

@@ -105,10 +105,9 @@ def misread_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
 
 
 def removed_classes(before: TypeForm, now: TypeForm) -> list[str]:
-    """The tags that the new type does not know."""
-    return [
-        at for at, one in before.fields.items() if one.kinds == ("class",) and at not in now.fields
-    ]
+    """The tags that the new type does not know, also those of types before the earlier one."""
+    known = before.removed | before.fields
+    return [at for at, one in known.items() if one.kinds == ("class",) and at not in now.fields]
 
 
 def _is_record(fields: Mapping[str, FieldForm], path: str | None) -> bool:

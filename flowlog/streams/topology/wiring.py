@@ -74,7 +74,7 @@ def _definition(node: Node) -> Iterator[str]:
 def row_functions(node: StoreNode) -> dict[str, str]:
     """For a regrouped table or an `fk` join, checksums of the user's functions, by their role.
 
-    A difference stops the app. So they leave out flowlog's own code, and name the exact Python.
+    A difference may stop the app. So they leave out flowlog's own code, and name the exact Python.
     The fields of an `attrgetter` or `itemgetter` are compared under any Python.
     """
     keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]

@@ -192,6 +192,61 @@ def test_the_advised_rebuild_corrects_a_table_whose_key_function_has_changed():
         assert sorted(set(latest(written(simulation)).values()) - {b"0"}) == [b"1", b"6"]
 
 
+def by_initial(key_of, kind):
+    app = fl.App("shop")
+    groups = app.table("names", value=str).group_by(key_of, name="by", key=str)
+    if kind == "count":
+        return app, groups.count(name="groups")
+    if kind == "agg":
+        return app, app.table(groups, name="groups", agg=fl.agg(n=fl.mean(lambda x: len(x) / 10)))
+
+    @app.table(groups, name="groups", init=list)
+    def members(names: list[str], name: str) -> list[str]:
+        return [*names, name]
+
+    @members.undo
+    def _(names: list[str], name: str) -> list[str]:
+        return [one for one in names if one != name]
+
+    return app, members
+
+
+@pytest.mark.parametrize("kind", ["count", "agg", "fold"])
+def test_a_key_function_may_be_edited_unless_a_row_gets_another_key(kind):
+    app, _ = by_initial(lambda name: name[0], kind)
+    with app.test(partitions=3) as t:
+        for key, name in zip("1234512", ["cy", "ann", "bob", "Bea", "al", "amy", "abe"], strict=True):
+            t.send("names", name, key=key)
+        other, _ = by_initial(lambda name: name[0].lower(), kind)
+        assert [one.code for one in plan_of(t, other).findings] == ["STEP_CHANGED"]
+        with pytest.raises(FlowlogError, match="another key function"):
+            t.deploy(other)
+
+        same, groups = by_initial(lambda name: name.strip()[:1], kind)
+        assert plan_of(t, same).findings == []
+        t.deploy(same)
+        t.send("names", " al", key="3")
+        rows = dict(t.table(groups).items())
+        assert rows["b"] == {"count": 0, "agg": {"n": None}, "fold": []}[kind]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_changes_in_flight_count_when_a_key_function_is_compared(seed):
+    old, same, other = (
+        by_initial(one, "count")[0] for one in (lambda x: x[0], lambda x: x[:1], lambda x: x[-1])
+    )
+    with closing(WorkerSimulation(old, seed, faults=CALM)) as simulation:
+        simulation.start_workers(2)
+        simulation.settle(0.5)
+        for number in range(12):
+            name = b"%c!" % (97 + (number * 7 + seed) % 5)
+            simulation.write("names", (b"%d" % (number % 5), name, 10**12, None, None))
+            simulation.run_for(0.05)
+            assert survey_change(simulation.admin, same.topology()).can_start
+        simulation.settle(0.5)
+        assert not survey_change(simulation.admin, other.topology()).can_start
+
+
 def joining(fk, name="joined", **options):
     app = fl.App("shop")
     left, right = (app.table(one, key=str, value=str) for one in ("left", "right"))

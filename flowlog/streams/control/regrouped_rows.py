@@ -1,0 +1,179 @@
+"""Checks whether a regrouped table still fits its rows after its functions have changed.
+
+The old functions are gone, so their results cannot be compared. Instead the new ones fold the rows of
+the parent table. If that gives the stored states, each row is subtracted from a group that has it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from decimal import Decimal
+from math import isclose
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.streams.aggregates import NO_COLUMNS
+from flowlog.streams.ports import Admin
+from flowlog.streams.records import Tombstone
+from flowlog.streams.stored.changelog import INPUTS_KEY, decode_inputs
+from flowlog.streams.topology.definition import Definition, compare, define
+from flowlog.streams.topology.nodes import FoldNode, StoreNode, TableKeyNode
+from flowlog.streams.topology.table_rows import regrouper
+from flowlog.streams.topology.topology import Topology
+
+from .changelog_reading import changelog_messages
+
+log: Final = logging.getLogger("flowlog.streams.start")
+
+ATTEMPTS: Final = 3
+"""While old workers run, the topics may be read in the middle of a commit."""
+ROUNDING: Final = 1e-9
+"""An `undo` function leaves such errors in floats."""
+
+Ranges = Mapping[Partition, OffsetRange]
+
+
+def unaffected_groups(admin: Admin, topology: Topology, before: Definition) -> frozenset[str]:
+    """The regrouped tables whose functions have changed, and whose states are still right."""
+    changes = list(compare(before, define(topology, {}))) if before.stores else []
+    changed = {one.store for one in changes if one.kind == "row function"}
+    changed -= {one.store for one in changes if one.kind in ("form", "wiring")}
+    nodes = (node for _, node in topology.stores() if node.name in changed)
+    folds = (node for node in nodes if isinstance(node, FoldNode) and _can_check(node))
+    return frozenset(node.name for node in folds if _GroupCheck(admin, topology, node).fits())
+
+
+def _can_check(node: FoldNode) -> bool:
+    """Rows that are windows expire without being subtracted, and a `ctx` exists only in a task."""
+    table = node.parents[0].parents[0]
+    return (
+        isinstance(table, StoreNode)
+        and not (table.window or table.window_of_rows or table.migrations or node.migrations)
+        and not (node.takes_context or node.undo_takes_context)
+    )
+
+
+class _GroupCheck:
+    def __init__(self, admin: Admin, topology: Topology, node: FoldNode) -> None:
+        [by] = node.parents
+        [table] = by.parents
+        assert isinstance(by, TableKeyNode), by
+        assert isinstance(table, StoreNode), table
+        self._admin, self._app, self._node, self._table = admin, topology.app, node, table
+        self._regroup, self._fold = regrouper(by), node.row_fold()
+        self._init = node.init if node.aggregation is None else node.aggregation.init
+        self._decode_row = by.row_serde.decode
+        writes = (one for sub_topology in topology.sub_topologies for one in sub_topology.writes)
+        self._changes = next(one.topic for one in writes if one.node is by)
+        self._rows, self._groups = topology.changelog_of(table), topology.changelog_of(node)
+
+    def fits(self) -> bool:
+        """Raises ClientError if the topics cannot be read."""
+        admin, last = self._admin, None
+        topics = {self._rows, self._changes.name, self._groups}
+        if not admin.partition_counts().keys() >= topics:
+            return False
+        for _ in range(ATTEMPTS):
+            committed = {
+                Partition(one.topic, one.partition): one.offset for one in admin.commits(self._app)
+            }
+            held = admin.offset_ranges(admin.partitions(topics))
+            ends = admin.stable_offsets(held)
+            if ends == last:
+                break
+            last, ranges = ends, {p: OffsetRange(one.start, ends[p]) for p, one in held.items()}
+            try:
+                stored, wanted = self._stored(ranges, committed), self._computed(ranges)
+            except _CodeFailedError as error:
+                log.warning(
+                    "%s: %s fails on its rows: %r", self._app, self._node.name, error.args[0]
+                )
+                break
+            if all(
+                _is_same(*(_plain(one.get(key, self._init())) for one in (stored, wanted)))
+                for key in stored.keys() | wanted.keys()
+            ):
+                return True
+        return False
+
+    def _stored(self, ranges: Ranges, committed: Mapping[Partition, int]) -> dict[bytes, Any]:
+        """The states of the groups, once the changes that are in flight have reached them."""
+        states: dict[bytes, Any] = {}
+        for part, latest in self._latest(ranges, self._groups):
+            changes = Partition(self._changes.name, part.number)
+            inputs = decode_inputs(noted) if (noted := latest.pop(INPUTS_KEY, None)) else {}
+            _, read_to = inputs.get(changes.topic, ("", 0))
+            start = max(read_to, committed.get(changes, 0), ranges[changes].start)
+            with _users_code():
+                states |= {k: self._node.state_serde.decode(v) for k, v in latest.items()}
+            left = {changes: OffsetRange(start, max(start, ranges[changes].end))}
+            for message in changelog_messages(self._admin, left):
+                with _users_code():
+                    change = self._changes.value_serde.decode(message.value())
+                    self._apply(states, message.key(), change)
+        return states
+
+    def _computed(self, ranges: Ranges) -> dict[bytes, Any]:
+        states: dict[bytes, Any] = {}
+        for _, latest in self._latest(ranges, self._rows):
+            latest.pop(INPUTS_KEY, None)
+            for row in latest.values():
+                groups = []
+                with suppress(Exception):  # As in a task, such a row is in no group.
+                    groups = list(self._regroup(self._table.result_of(row), None))
+                for key, (_, new) in groups:
+                    with _users_code():
+                        self._apply(states, key, (None, self._decode_row(new or b"")))
+        return states
+
+    def _apply(self, states: dict[bytes, Any], key: bytes, change: tuple[Any, Any]) -> None:
+        state = self._fold(states.pop(key) if key in states else self._init(), change)
+        if state is not Tombstone:
+            states[key] = state
+
+    def _latest(self, ranges: Ranges, topic: str) -> Iterator[tuple[Partition, dict[bytes, bytes]]]:
+        """The rows of a changelog, one partition at a time."""
+        for part in (one for one in ranges if one.topic == topic):
+            messages = changelog_messages(self._admin, {part: ranges[part]})
+            latest = {one.key(): one.value() for one in messages}
+            yield part, {key: value for key, value in latest.items() if value is not None}
+
+
+class _CodeFailedError(Exception):
+    """A function or a type of the app has raised the error in `args`."""
+
+
+@contextmanager
+def _users_code() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        raise _CodeFailedError(error) from error
+
+
+def _plain(state: Any) -> Any:
+    return msgspec.to_builtins(
+        state,
+        builtin_types=(Decimal, bytes, datetime),
+        enc_hook=lambda x: getattr(x, "__dict__", repr(x)),
+    )
+
+
+def _is_same(one: Any, other: Any) -> bool:
+    """Whether two states differ at most as the order in which their rows came can explain."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        names = (x for x in one.keys() | other.keys() if not str(x).startswith(NO_COLUMNS))
+        return all(_is_same(one.get(name), other.get(name)) for name in names)
+    if isinstance(one, list | tuple) and isinstance(other, list | tuple):
+        if isinstance(one, list) and Counter(map(repr, one)) == Counter(map(repr, other)):
+            return True
+        return len(one) == len(other) and all(map(_is_same, one, other))
+    if {type(one), type(other)} in ({float}, {float, int}):
+        return isclose(one, other, rel_tol=ROUNDING, abs_tol=ROUNDING) or repr(one) == repr(other)
+    return bool(one == other)
