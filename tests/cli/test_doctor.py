@@ -399,3 +399,17 @@ def test_old_results_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp
         _, found = doctor(bootstrap, name)
     assert found["losses"].message.startswith("results are older than their topic's retention")
     assert found["left-out"].message.endswith("1 without a match in scaled")
+
+
+def test_late_records_that_are_dropped_are_a_loss(doctor, flowlog_broker, tmp_path):
+    name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
+    app = fl.App(name, partitions=1)
+    numbers = app.topic(f"{name}-in", value=int)
+    numbers.count(name="counts", window=fl.tumbling("1s"))
+
+    with RunningWorker(app, bootstrap, tmp_path) as worker, app.connect(bootstrap) as client:
+        for time_ms in 10**12 + 5_000, 10**12:
+            client.send(numbers, 1, key="k", timestamp=time_ms)
+        worker.wait_until(lambda: worker.ask("/v1/activity")["losses"], "noticed")
+        _, found = doctor(bootstrap, name)
+    assert found["losses"].message.startswith("records came too late")

@@ -187,3 +187,12 @@ def test_members_that_cannot_be_read_leave_the_lag_and_the_home_page(cluster, mo
     app, group = show_app(context, "shop"), group_routes.show_group(context, "shop")
     assert (app["state"], app["worker_count"], app["lag"]) == ("unknown", None, 3)
     assert (group["members"], group["problem"], group["lag"]) == (None, "no answer", 3)
+
+
+def test_all_is_not_well_after_a_worker_has_dropped_late_records(cluster):
+    context = looking_at(cluster)
+    report = WorkerReport(app="shop", run_id="1", losses={"late": 3})
+    activity = summarize("shop", [WorkerActivity("member", "host", "host:1", "ok", report=report)])
+    context.activities.read = lambda *_: activity
+    [problem] = (one for one in home(context)["problems"] if "lost data" in one["text"])
+    assert "records came too late" in problem["detail"]

@@ -136,7 +136,6 @@ def test_no_record_is_late_that_a_producer_held_for_a_frozen_leader(tmp_path: Pa
         topic = NewTopic("in", 2, replica_assignment=[[1, 2, 3], [2, 3, 1]])
         creator.create_topics([topic])["in"].result(30)
         worker = stack.enter_context(RunningWorker(app, bootstrap, tmp_path / "state"))
-        worker.wait_until(worker.is_ready, "ready")
         count = stack.enter_context(counting_committed(bootstrap, "out", 2))
         producer = Producer({"bootstrap.servers": bootstrap, "socket.timeout.ms": 15_000})
         sent: list[object] = []

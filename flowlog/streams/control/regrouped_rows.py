@@ -42,7 +42,8 @@ Ranges = Mapping[Partition, OffsetRange]
 def unaffected_groups(admin: Admin, topology: Topology, before: Definition) -> frozenset[str]:
     """The regrouped tables whose functions have changed, and whose states are still right."""
     changes = list(compare(before, define(topology, {}))) if before.stores else []
-    changed = {one.store for one in changes if one.kind == "row function"}
+    # The release 02b56778 recorded only the checksum of all the code.
+    changed = {one.store for one in changes if one.kind in ("row function", "code")}
     changed -= {one.store for one in changes if one.kind in ("form", "wiring")}
     nodes = (node for _, node in topology.stores() if node.name in changed)
     folds = (node for node in nodes if isinstance(node, FoldNode) and _can_check(node))
@@ -51,7 +52,7 @@ def unaffected_groups(admin: Admin, topology: Topology, before: Definition) -> f
 
 def _can_check(node: FoldNode) -> bool:
     """Rows that are windows expire without being subtracted, and a `ctx` exists only in a task."""
-    table = node.parents[0].parents[0]
+    table = node.parents[0].parents[0] if node.folds_rows else None
     return (
         isinstance(table, StoreNode)
         and not (table.window or table.window_of_rows or table.migrations or node.migrations)

@@ -215,7 +215,9 @@ def by_initial(key_of, kind):
 def test_a_key_function_may_be_edited_unless_a_row_gets_another_key(kind):
     app, _ = by_initial(lambda name: name[0], kind)
     with app.test(partitions=3) as t:
-        for key, name in zip("1234512", ["cy", "ann", "bob", "Bea", "al", "amy", "abe"], strict=True):
+        for key, name in zip(
+            "1234512", ["cy", "ann", "bob", "Bea", "al", "amy", "abe"], strict=True
+        ):
             t.send("names", name, key=key)
         other, _ = by_initial(lambda name: name[0].lower(), kind)
         assert [one.code for one in plan_of(t, other).findings] == ["STEP_CHANGED"]
