@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from .tail_files import MISSING_KEEP_S, LogFile, Naming, Position, unpacked_name
 from .tail_lines import position_at_end
-from .tail_matching import DISTINCT_BYTES, FileMatcher, is_copy, is_unrelated_archive
+from .tail_matching import DISTINCT_BYTES, FileMatcher, is_copy, is_unrelated_archive, may_be_copy
 from .tail_search import link_target
 
 _COMPRESSION_LAG_NS: Final = 60 * 10**9
@@ -110,7 +110,7 @@ class FileAssignment:
             and (file.is_packed or may_be_reused or file.modified_ns <= live.modified_ns)
             and not self._is_named_otherwise(file, log, needs_example=file.is_in_pattern)
             and file.has(position)
-            and not file.is_start_of(live)
+            and not may_be_copy(file, live, position)
             for file in self._matcher.candidates[log]
         )
 
@@ -227,8 +227,9 @@ class FileAssignment:
                 original, position = self.files.get(name), self.positions[name]
                 if original is None or (original.is_packed and not file.resembles):
                     continue
-                if is_copy(file, original, position):
-                    if not position.is_rotated and file.modified_ns > position.copied_ns:
+                if is_copy(file, original, position, is_rotated=log == other):
+                    last_ns = max(position.copied_ns, position.rotated_ns)
+                    if not position.is_rotated and file.modified_ns > last_ns:
                         self.positions[name] = replace(position, copied_ns=file.modified_ns)
                     return True
         return False

@@ -81,7 +81,7 @@ class FileMatcher:
         is_truncated = live and position.born_ns and live.born_ns == position.born_ns
         was_copy = best.modified_ns <= position.copied_ns
         if is_truncated or was_copy or best.end.length >= DISTINCT_BYTES:
-            longer = filter(best.is_start_of, fitting)
+            longer = (one for one in fitting if may_be_copy(best, one, position))
             return max(longer, key=lambda one: (one.end.length, one is live), default=best)
         return best
 
@@ -140,20 +140,34 @@ def is_unrelated_archive(file: LogFile) -> bool:
     return file.is_packed and file.is_wanted and not file.resembles
 
 
-def is_copy(file: LogFile, original: LogFile, position: Position) -> bool:
-    """Whether a file repeats the start of the file with this position.
+def may_be_copy(file: LogFile, original: LogFile, position: Position) -> bool:
+    """Whether a file repeats the start of the file with this position, and their times allow a copy.
 
-    Two files of a log may begin with the same lines, so a short file is a copy only if it was written
-    while the original was the live file, or if rotation may be about to remove the original.
+    A copy of the whole content cannot be older than that content's last write.
     """
     if not file.is_start_of(original):
         return False
-    if file.end.is_cut_off or file.end.length >= DISTINCT_BYTES:
+    rounding_ns = 10**6 if file.modified_ns % 10**9 else 2 * 10**9  # of a time that was copied too
+    is_older = position.copied_ns < file.modified_ns < original.modified_ns - rounding_ns
+    return file.end.is_cut_off or not (is_older and file.end.length == original.end.length)
+
+
+def is_copy(file: LogFile, original: LogFile, position: Position, *, is_rotated: bool) -> bool:
+    """Whether a file is a copy of the start of the file with this position.
+
+    Two files of a log may have the same lines. So one that `is_rotated`, or is short, is a copy only if
+    it was written while the original was the live file, or if rotation may be about to remove the original.
+    """
+    if not may_be_copy(file, original, position):
+        return False
+    if file.end.is_cut_off or (file.end.length >= DISTINCT_BYTES and not is_rotated):
         return True
     if file.modified_ns < position.began_ns:
         return False
-    last_ns = max(original.modified_ns, position.copied_ns, position.modified_ns)
-    return not position.is_rotated or file.modified_ns <= last_ns or not file.has_settled
+    if position.is_rotated:
+        last_ns = max(original.modified_ns, position.copied_ns, position.modified_ns)
+        return file.modified_ns <= last_ns or not file.has_settled
+    return file.modified_ns > position.rotated_ns or not file.has_settled
 
 
 def _has_inode(file: LogFile, position: Position) -> bool:

@@ -3,7 +3,7 @@
 import os
 import random
 from collections import defaultdict
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
@@ -138,6 +138,33 @@ def test_a_seed_decides_the_times_and_the_order(tmp_path, monkeypatch):
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_each_line_is_read_once(name, seed, tmp_path, monkeypatch):
     check_each_line_is_read_once(PROGRAMS[name], f"{name} {seed}", tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_a_log_may_hold_the_same_lines_each_day(name, tmp_path, monkeypatch):
+    rng = random.Random(name)
+    for number in range(4 * EXAMPLES):
+        (logs := tmp_path / str(number) / "logs").mkdir(parents=True)
+        with closing(SeededDisk(logs.parent, monkeypatch, number)) as disk:
+            if number % 2:
+                monkeypatch.setattr(tail_files, "birth_ns", lambda descriptor: 0)
+            reader = Driver(fl.io.tail(logs / rng.choice(["*.log", "*"])))
+            program = PROGRAMS[name](logs / "web.log", disk.note_changes)
+            line, day_count = "x" * [5, 20_000][number // 2 % 2], rng.choice([2, 3, 3, 4])
+            program.write(line)
+            disk.tick()
+            reader.poll()
+            reader.stop()
+            for _ in range(day_count - 1):
+                disk.tick(43_200)
+                rotate(program)
+                disk.tick(rng.choice([0, 43_200]))
+                program.write(line)
+            for after in reader.poll, reader.stop, reader.stop:
+                disk.tick(100)
+                reader.poll()
+                after()
+            assert [len(one) for one in reader.values] == [len(line)] * day_count, number
 
 
 @pytest.mark.servers
