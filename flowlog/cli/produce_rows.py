@@ -166,10 +166,14 @@ class CheckedRows:
         if self._key_column is not None:
             self._key_at = self._place(self._key_column)
         given, fields = self._schema_kinds() | self._named_kinds(pairs), self._rules.declared
+        knows_names = bool(given and "*" not in (pair.rpartition("=")[0] for pair in pairs))
+        knows_names |= self._key_column is not None or not fields.keys().isdisjoint(table.names)
+        for warning in table.warnings(knows_names=knows_names):
+            _warn(warning)
         declared = {
-            at: fields[name]
+            at: field
             for at, name in enumerate(table.names)
-            if name in fields and at not in given
+            if at not in given and (field := fields.get(name) or fields.get("*"))
         }
         found = CsvKinds(table, given, declared)
         blocks = map(found.add, table.blocks())
@@ -191,7 +195,7 @@ class CheckedRows:
             converter = CsvConverter(table, named_columns(table, found.kinds(), declared))
             self._spool.discard()
             self._check(self._blocks())
-        for warning in converter.warnings():
+        for warning in converter.warnings(found.guessed()):
             _warn(warning)
 
     def _check(self, blocks: Iterator[RowBlock]) -> None:
@@ -241,9 +245,13 @@ class CheckedRows:
         )
 
     def _schema_kinds(self) -> dict[int, str]:
-        """An enum may be a name or a number, so its cells decide."""
+        """An enum of names may be given as a name or a number, so its cells decide."""
         fields = self._rules.value_type.fields if self._rules.value_type else ()
-        kinds = {one.name: _CSV_KINDS.get(one.type.kind) for one in fields if not one.type.symbols}
+        kinds = {
+            one.name: _CSV_KINDS.get(one.type.kind)
+            for one in fields
+            if not (one.type.symbols and all(str(name).isidentifier() for name in one.type.symbols))
+        }
         return {at: kind for at, name in enumerate(self._table.names) if (kind := kinds.get(name))}
 
     def _named_kinds(self, pairs: tuple[str, ...]) -> dict[int, str]:

@@ -82,7 +82,8 @@ class PublishedTypes:
     def json_fields(self, topic: str) -> dict[str, DataField]:
         """The fields of the classes as which apps read a topic's JSON, by their stored names.
 
-        It leaves out the fields on which apps differ, and the logs that cannot be read.
+        "*" stands for all fields of a `dict[str, str]`. It leaves out the fields on whose kind apps
+        differ, and the logs that cannot be read.
         """
         found: dict[str, set[DataField]] = {}
         logs = [one for one in self._logs.values() if not isinstance(one, FlowlogError)]
@@ -91,9 +92,16 @@ class PublishedTypes:
                 with suppress(ValueError, FlowlogError):
                     value = PartType.from_json(entry.value)
                     if value.format == "json" and not self._is_recreated(topic, entry.topic_id):
-                        for one in value.type.fields:
+                        fields, items = value.type.fields, value.type.items
+                        if value.type.kind == "map" and items[1].kind == "text":
+                            fields = (DataField("*", items[1]),)
+                        for one in fields:
                             found.setdefault(one.stored_name, set()).add(one)
-        return {name: same.pop() for name, same in found.items() if len(same) == 1}
+        return {  # What the strictest of them takes for an empty cell, all take.
+            name: min(same, key=lambda one: (one.type.is_optional, not one.is_required))
+            for name, same in found.items()
+            if len({one.type.kind for one in same}) == 1
+        }
 
     def _is_recreated(self, topic: str, topic_id: str) -> bool:
         found = describe_topics(self._cluster, [topic]).values()

@@ -6,8 +6,8 @@ Most cells are spelled as JSON spells them, and are copied. `TextReader` reads e
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache, lru_cache, partial
 from typing import Any, Final, NamedTuple
 
@@ -20,15 +20,22 @@ from flowlog.schema.spellings import ANY, DATE_ORDERS, MISSING, PLAIN, PlainForm
 from flowlog.schema.text_reading import Option, TextReader, TwoMeaningsError
 
 from .csv_table import CsvBlock, CsvError, CsvTable
+from .csv_times import IN_PARTS, IsoTimes, without_clocks
 from .file_rows import RowBlock, RowErrors
 from .json_rows import is_json, members_of
+from .text_columns import TextColumn
 
 EVIDENCE_ROWS: Final = 100_000
 """So many rows are searched for cells that show a column's convention."""
 _SHOWN_CHARACTERS: Final = 60
 _ALIKE_DIGITS: Final = str.maketrans("23456789", "11111111")
 """Numbers that differ only in these digits fit the same conventions."""
-_REMEMBERED_DATES: Final = 4096
+_KEEPS_ITS_LOOK: Final = {
+    "number": re.compile(r"[-+]?\d*[.,]?\d*([eE][-+]?\d+)?|[-+]?[a-zA-Z]+"),
+    **dict.fromkeys(("date", "datetime"), re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:[-+:.\dZ]+)?")),
+    "time": re.compile(r"\d\d:[-+:.\dZ]+"),
+}
+"""The spellings that anyone recognises in their JSON."""
 _GUARDED: Final = re.compile(r"'\s*[-=+@]")
 """Exports put an apostrophe before a cell that a spreadsheet would take for a formula."""
 
@@ -65,9 +72,6 @@ def named_columns(
     """All columns, by their names in the header. They are text unless `kinds` has their place.
 
     The fields in `declared` say what an empty cell is.
-
-    Raises:
-        CsvError: two have one name.
     """
     columns = []
     for at, name in enumerate(table.names):
@@ -81,9 +85,6 @@ def named_columns(
                 '""' if is_text and not has_empty_text else declared_column(at, field).if_empty
             )
         columns.append(CsvColumn(at, name or f"column_{at + 1}", kind, if_empty, has_empty_text))
-    for name, count in Counter(one.field for one in columns).items():
-        if count > 1:
-            raise CsvError(f"{table.name} has {count} columns named {name!r}", hint="rename one")
     return columns
 
 
@@ -104,13 +105,20 @@ class CsvConverter:
         to_json = partial(self._to_json, block)
         return RowBlock(block.lines, block.raws, to_json, lambda at: block.columns[at].texts())
 
-    def warnings(self) -> Iterator[str]:
-        """What was assumed so far."""
+    def warnings(self, guessed: Collection[int] = ()) -> Iterator[str]:
+        """What was assumed so far. `guessed`: the places of the columns whose kind is a guess."""
         for writer in self._writers:
             if guarded := writer.guarded_text:
                 yield (
                     f"{shown_cell(self._table, writer.column.at, guarded)} keeps its apostrophe; if"
                     " flowlog has added that for spreadsheets, export again with --keep-formulas"
+                )
+            if writer.rewrite and writer.column.at in guessed:
+                (text, value), at, kind = writer.rewrite, writer.column.at, writer.column.kind
+                keep = self._table.options.spelled("column", f"{self._table.names[at] or '*'}=text")
+                yield (
+                    f"{shown_cell(self._table, at, text)} is taken for a {kind}, and written as"
+                    f" {value}; {keep} keeps the text"
                 )
             if text := writer.reader.short_year:
                 yield (
@@ -147,23 +155,28 @@ class _CellWriter:
         self.column = column
         self.guarded_text = ""
         """The first text that matches `_GUARDED`."""
+        self.rewrite: tuple[str, str] | None = None
+        """The first cell whose JSON looks different, with that JSON."""
         self._table = table
         self._start = f"{'' if is_first else ','}{_json(column.field)}:"
         # Where commas separate the cells, a number without quotes has a decimal point.
         has_commas = table.separator == "," and len(table.names) > 1
         self.reader = TextReader(table.options, cache(self._fitting), prefers_point=has_commas)
         self._write: Callable[[str], str | None] = self._cell_json
-        if column.kind == "date":
-            self._write = lru_cache(_REMEMBERED_DATES)(self._cell_json)
+        if column.kind in ("date", "time"):
+            self._write = lru_cache(spellings.REMEMBERED_TEXTS)(self._cell_json)
+        self._times: IsoTimes | None = None
 
     def pieces(self, block: CsvBlock, errors: RowErrors) -> list[Any]:
         """See `TextColumn.pieces`. It adds the bad rows to `errors`."""
         cells, form = block.columns[self.column.at], self._plain_form()
+        cells = self._with_iso_times(cells, form)
         members, problems = {}, {}
         for text in cells.unmatched(form.pattern):
             try:
                 value = self._write(text)
                 members[text] = "" if value is None else self._start + value
+                self._note_rewrite(text, value)
             except ValueError as error:
                 problems[text] = f"{shown_cell(self._table, self.column.at, text)} {error}"
             except TwoMeaningsError as error:
@@ -174,6 +187,29 @@ class _CellWriter:
             if text in problems:
                 errors.setdefault(at, ValueError(problems[text]))
         return cells.pieces(self._start, form, members)
+
+    def _with_iso_times(self, cells: TextColumn, form: PlainForm) -> TextColumn:
+        if self.column.kind != "datetime" or form is spellings.NO_FORM:
+            return cells
+        if self._times is None or self.rewrite is None:
+            text = next(filter(re.compile(IN_PARTS).fullmatch, cells.unmatched(form.pattern)), None)
+            if text is None:
+                return cells
+            with suppress(ValueError, TwoMeaningsError):
+                self._note_rewrite(text, self._write(text))
+            self._times = self._times or IsoTimes(self.reader, self._table.options.tz)
+        return self._times.rewritten(cells, unless=form.pattern)
+
+    def _note_rewrite(self, text: str, value: str | None) -> None:
+        usual = _KEEPS_ITS_LOOK.get(self.column.kind)
+        if self.rewrite or not usual or value is None or value == self.column.if_empty:
+            return
+        if self.column.kind == "number":
+            is_changed = "." not in value and bool(re.search(r"[.,]\d", text))  # 1,234 is 1234.
+        else:
+            is_changed = spellings.has_nanoseconds(text)
+        if is_changed or not usual.fullmatch(text.strip()):
+            self.rewrite = text, value
 
     def _plain_form(self) -> PlainForm:
         kind, options = self.column.kind, self._table.options
@@ -226,7 +262,8 @@ class _CellWriter:
         readings_of = spellings.date_readings if is_date else spellings.number_readings
         fitting, left = set(DATE_ORDERS if is_date else ".,"), EVIDENCE_ROWS
         for block in self._table.blocks():
-            texts = set(block.columns[self.column.at].texts()[:left])
+            cells = block.columns[self.column.at]
+            texts = set((without_clocks(cells) if is_date else cells).texts()[:left])
             for text in texts if is_date else {one.translate(_ALIKE_DIGITS) for one in texts}:
                 if (readings := readings_of(text)) and ANY not in readings:
                     fitting &= readings.keys()

@@ -11,19 +11,21 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
+from flowlog.base.logs import shortened
 from flowlog.base.text_files import LINE_MAX_BYTES, check_encoding, has_mark, line_blocks
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.schema.spellings import date_readings, number_readings
+from flowlog.schema.spellings import number_readings
 from flowlog.schema.text_reading import Conventions
 
+from . import csv_header
 from .text_columns import TextColumn
 
 BLOCK_BYTES: Final = 2**20
+_SHOWN_CHARACTERS: Final = 60
 _SEPARATORS: Final = ",;\t|"
 _SAMPLE_LINES: Final = 200
 _SAMPLE_CHARACTERS: Final = 2**20
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
-_YEAR: Final = re.compile(r"(1[6-9]|2[01])\d\d")
 _TOTAL: Final = re.compile(r"(grand )?(totals?|sum|summe|gesamt):?", re.IGNORECASE)
 
 
@@ -123,6 +125,7 @@ class CsvTable:
         self._skips_spaces = False
         parsed = {one: list(_parse(sample, one, False))[bool(stated) :] for one in separators}
         self.lacks_header = options.header not in (True, None)
+        self._may_be_data = False
         self.separator, header = self._find_header(parsed, set(map(_folded, expected)))
         self.header_line = header.line
         self.title_lines = [row.line for row in parsed[self.separator] if row.line < header.line]
@@ -131,13 +134,31 @@ class CsvTable:
             self._skips_spaces = True
             header = next(_parse([header.text], self.separator, True))
         self._header = header.cells
-        self.names = [cell.strip() for cell in header.cells]
+        self.written_names = [cell.strip() for cell in header.cells]
         """Empty for a file without text. A column without a name has ""."""
         if self.lacks_header and header.line:
             width = _usual_width(parsed[self.separator])[0]
             given = options.header if isinstance(options.header, tuple) else ()
-            self.names = list(given) or [f"column_{at + 1}" for at in range(width)]
-            self._header, self.header_line = self.names, header.line - 1
+            self.written_names = list(given) or [f"column_{at + 1}" for at in range(width)]
+            self._header, self.header_line = self.written_names, header.line - 1
+        self.names = csv_header.unique_names(self.written_names)
+
+    def warnings(self, *, knows_names: bool = False) -> Iterator[str]:
+        """What was assumed about the names. `knows_names`: the user has named one of the columns."""
+        if self._may_be_data and not knows_names:
+            yield (
+                f"line {self.header_line} is taken for the names of the columns"
+                f" ({shortened(', '.join(self.written_names), _SHOWN_CHARACTERS)}); if it is data,"
+                f" give {self._no_header}, and otherwise"
+                f" {self.options.spelled('header_line', self.header_line)}"
+            )
+        for at, (written, name) in enumerate(zip(self.written_names, self.names, strict=True)):
+            if name != written:
+                yield f"the name {written!r} is repeated, so column {at + 1} is named {name!r}"
+
+    @property
+    def _no_header(self) -> str:
+        return "--no-header" if self.options.as_flags else "header=False"
 
     def blocks(self) -> Iterator[CsvBlock]:
         """The rows below the header, without empty ones. A block has a column for each name."""
@@ -281,19 +302,25 @@ class CsvTable:
                 break
             if count * 2 > full:
                 raise self._unclear_header(row, "may be the header, but does not name all columns")
-        if value := next(filter(_is_value, row.cells), None):
-            if self.options.header is None and row is rows[0] and _begins_with_data(rows):
-                self.lacks_header = True
-                return row
-            raise self._unclear_header(row, f"should name the columns, but has {value!r}")
-        return row
+        below = [one.cells for one in rows if one.line > row.line]
+        value = next(filter(csv_header.is_value, row.cells), None)
+        if value is None or csv_header.names_periods(row.cells, below):
+            self._may_be_data = not (
+                csv_header.is_run_of_years(row.cells)
+                or csv_header.has_words_above_values(row.cells, below)
+            )
+            return row
+        is_first = self.options.header is None and row is rows[0]
+        if is_first and csv_header.is_like_data(row.cells, below):
+            self.lacks_header = True
+            return row
+        raise self._unclear_header(row, f"should name the columns, but has {value!r}")
 
     def _unclear_header(self, row: CsvRow, problem: str) -> CsvError:
-        none = "--no-header" if self.options.as_flags else "header=False"
         return CsvError(
             f"{self.name}, line {row.line} {problem}",
             hint=f"give the header's line, as in {self.options.spelled('header_line', row.line)},"
-            f" or {none} if there is no header",
+            f" or {self._no_header} if there is no header",
         )
 
 
@@ -348,17 +375,6 @@ class _RowParser:
                 taken.clear()
 
 
-def _begins_with_data(rows: list[CsvRow]) -> bool:
-    """Whether the first row has numbers and dates where the second has. A header may name years."""
-    shapes = [
-        [(bool(number_readings(cell)), bool(date_readings(cell))) for cell in row.cells]
-        for row in rows[:2]
-    ]
-    values = [cell.strip() for cell in rows[0].cells if _is_value(cell)]
-    is_numbering = values[1:] and values == list(map(str, range(len(values))))  # as pandas writes
-    return shapes[0] == shapes[-1] and not is_numbering and not all(map(_YEAR.fullmatch, values))
-
-
 def _usual_width(rows: list[CsvRow]) -> tuple[int, int]:
     """The most common number of cells, and how many rows have it. Titles are narrower."""
     counts = Counter(len(row.cells) for row in rows)
@@ -367,10 +383,6 @@ def _usual_width(rows: list[CsvRow]) -> tuple[int, int]:
 
 def _filled(cells: list[str]) -> int:
     return sum(1 for cell in cells if cell.strip())
-
-
-def _is_value(cell: str) -> bool:
-    return bool(number_readings(cell) or date_readings(cell))
 
 
 def _is_total(cells: list[str]) -> bool:

@@ -120,7 +120,11 @@ class RowReader:
         table = CsvTable(partial(content_blocks, file), path, self._options, self._expected)
         if not table.names:
             return
-        columns = [declared_column(*one) for one in self._places(table.names, path)]
+        columns = [declared_column(*one) for one in self._places(table.written_names, path)]
+        for warning in () if self._fields else table.warnings():
+            if warning not in self._warned:
+                self._warned.add(warning)
+                log.warning("%s: %s", path, warning)
         converter = CsvConverter(table, columns if self._fields else named_columns(table, {}))
         for number, block in enumerate(table.blocks()):
             if not number and not self._fields:

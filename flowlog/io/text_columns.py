@@ -8,11 +8,25 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import filterfalse, repeat
-from typing import Any
+from operator import itemgetter
+from typing import Any, NamedTuple
 
 from flowlog.schema.spellings import NO_FORM, PlainForm
+
+
+class Part(NamedTuple):
+    """A part of a rewritten cell.
+
+    groups: the groups of a pattern, whose texts are joined.
+    convert: gets each different text. With None, the whole cell stays as it is.
+    unless: the texts that need no conversion.
+    """
+
+    groups: tuple[str, ...]
+    convert: Callable[[str], str | None]
+    unless: str = NO_FORM.pattern
 
 
 class TextColumn:
@@ -40,6 +54,19 @@ class TextColumn:
 
     def _find_unmatched(self, pattern: str) -> Mapping[str, int]:
         return Counter(filterfalse(re.compile(pattern).fullmatch, self._cells))
+
+    def rewritten(self, pattern: str, parts: Sequence[Part], unless: str) -> TextColumn:
+        """Each cell that matches the pattern, but not `unless`, is replaced with its parts."""
+        found = list(filter(None, map(re.compile(pattern).fullmatch, self.unmatched(unless))))
+        columns = []
+        for part in parts:
+            groups = (map(itemgetter(name), found) for name in part.groups)
+            texts = list(map("".join, zip(*groups, strict=True)))
+            new = {one: part.convert(one) for one in TextColumn(texts).unmatched(part.unless)}
+            columns.append(map(new.get, texts, texts))
+        rows: Any = zip(found, zip(*columns, strict=True), strict=True)
+        cells = {match.string: "".join(row) for match, row in rows if None not in row}
+        return TextColumn(list(map(cells.get, self._cells, self._cells)))
 
     def pieces(self, start: str, form: PlainForm, others: Mapping[str, str]) -> list[Any]:
         """What `join` takes. A cell is its entry in `others`, or else `start` and its plain form."""

@@ -13,14 +13,20 @@ import pyarrow.csv
 
 from flowlog.schema.spellings import NO_FORM, PlainForm
 
-from .text_columns import TextColumn
+from .text_columns import Part, TextColumn
 
 _BLANK: Final = r"[\x00-\x20\x{85}\pZ]*"
 """It includes all that `str.strip` removes."""
+_NO_TEXT: Final = "\0"
+"""Stands for null in `_array`."""
 
 
 class ArrowTextColumn(TextColumn):
     """See `TextColumn`."""
+
+    def __init__(self, cells: Any) -> None:
+        super().__init__(cells)
+        self._groups: dict[str, Any] = {}
 
     def texts(self) -> Sequence[str]:
         texts: list[str] = self._cells.to_pylist()
@@ -32,6 +38,24 @@ class ArrowTextColumn(TextColumn):
             cells = cells.filter(pc.invert(_matches(cells, pattern)))
         texts, counts = cells.value_counts().flatten()
         return dict(zip(texts.to_pylist(), counts.to_pylist(), strict=True))
+
+    def rewritten(self, pattern: str, parts: Sequence[Part], unless: str) -> TextColumn:
+        if pattern not in self._groups:
+            found = pc.extract_regex(self._cells, f"^(?:{pattern})$")
+            self._groups[pattern] = dict(zip(found.type.names, found.flatten(), strict=True))
+        columns = []
+        for part in parts:
+            texts = _joined([self._groups[pattern][name] for name in part.groups])
+            others = texts.unique().drop_null()
+            others = others.filter(pc.invert(_matches(others, part.unless)))
+            converted = list(map(part.convert, others.to_pylist()))
+            new = _array([_NO_TEXT if one is None else one for one in converted])
+            is_refused = pc.equal(new, _array([_NO_TEXT])[0])
+            new = pc.if_else(is_refused, pa.nulls(len(new), pa.string()), new)
+            places = pc.index_in(texts, others)
+            columns.append(pc.if_else(places.is_null(), texts, new.take(places)))
+        cells = pc.coalesce(_joined(columns), self._cells)
+        return ArrowTextColumn(pc.if_else(_matches(self._cells, unless), self._cells, cells))
 
     def pieces(self, start: str, form: PlainForm, others: Mapping[str, str]) -> list[Any]:
         cells = pc.replace_substring(self._cells, *form.change) if form.change else self._cells

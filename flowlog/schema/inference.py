@@ -67,6 +67,7 @@ _TYPES: Final = [
 ]
 """The first entry that has all categories of a column gives its type."""
 _NUMBERS: Final = {"int", "long", "huge", "float", "decimal"}
+_TIMES: Final = {"date", "naive", "aware", "time"}
 _LOOKS: Final = {
     **dict.fromkeys(
         (*_NUMBERS, "nan", "number", "identifier", "pair", "amount", "quoted"), "number"
@@ -134,7 +135,7 @@ class TypeFinder:
         """
         Args:
             has_commas: commas separate the cells, so `1,2` is no proof of a decimal comma.
-            only_iso: a string stays text unless it is a date in ISO 8601, and a UUID is text.
+            only_iso: strings stay text unless all are ISO 8601 of one type, and a UUID is text.
         """
         self._only_iso = only_iso
         self._classes: set[type] = set()
@@ -144,6 +145,9 @@ class TypeFinder:
         self._counts: Counter[str] = Counter()
         self._examples: dict[str, tuple[Any, Any]] = {}
         self._words: set[str] = set()
+        self._known_times: dict[str, str] = {}
+        """The category of each cell with a date or a time."""
+        self._has_other_than_iso = False
         self._whole_digits = self._scale = 0
         self.is_text_for_good = False
         """Further texts need not be looked at."""
@@ -159,11 +163,15 @@ class TypeFinder:
         for cell, count in counts.items():
             if self.is_text_for_good:
                 return
-            if (text := cell.strip()) not in MISSING:
+            if category := self._known_times.get(cell):
+                self._counts[category] += count
+            elif (text := cell.strip()) not in MISSING:
                 for category in self._categories(text, is_cell=True):
                     if category not in self._examples:
                         self._examples[category] = cell, place_of(cell)
                 self._counts[category] += count
+                if category in _TIMES and len(self._known_times) < spellings.REMEMBERED_TEXTS:
+                    self._known_times[cell] = category
 
     def add(self, value: Any, place: Any = None) -> None:
         """Take a decoded value. A JSON number that a float would round must be a `Decimal`."""
@@ -178,6 +186,7 @@ class TypeFinder:
             categories = ["text"]
         else:
             categories = self._categories(value, is_cell=False)
+            self._has_other_than_iso = self._has_other_than_iso or not _ISO_DATE.fullmatch(value)
         for category in categories:
             self._examples.setdefault(category, (value, place))
         self._counts[categories[-1]] += 1
@@ -296,6 +305,12 @@ class TypeFinder:
         return len(self._counts) <= 1
 
     @property
+    def is_respelled(self) -> bool:
+        """Whether strings are read as dates or times that `only_iso` would leave as text."""
+        is_time = self.data_type().kind in ("date", "datetime", "time") and str in self._classes
+        return is_time and (self._has_other_than_iso or not self.is_uniform)
+
+    @property
     def awaits_evidence(self) -> bool:
         """Whether the values are text, but further ones may show them to be dates or times."""
         are_dates = self._counts.keys() <= {"date", "naive", "aware"} and len(self.date_orders) > 1
@@ -305,6 +320,8 @@ class TypeFinder:
         categories = self._counts.keys()
         if not categories:
             return DataType("null")
+        if self._only_iso and self._classes == {str} and not self.is_uniform:
+            return DataType("text")
         for held, described in _TYPES:
             if categories <= held and not self._has_unclear_dates:
                 return described

@@ -22,6 +22,8 @@ YEAR_FIRST: Final = "year-first"
 DATE_ORDERS: Final = DAY_FIRST, MONTH_FIRST, YEAR_FIRST
 ANY: Final = ""
 """The convention of a cell that reads the same in all of them."""
+REMEMBERED_TEXTS: Final = 2**17
+"""So many dates or times of one column are parsed only once. A day has fewer seconds."""
 
 _NUMBERS: Final = {
     mark: re.compile(

@@ -44,13 +44,41 @@ def test_each_kind_of_file_loads_with_all_its_digits(load, name):
     assert load(name, data, *options, shown="%k%v") == (0, "", expected)
 
 
-def test_a_first_row_of_data_is_loaded_but_a_header_of_years_is_not_guessed(load):
+def test_a_first_row_of_data_is_loaded(load):
     code, err, records = load("a.csv", b'.05,9/30/16,"1,2"\n12.5,1/2/16,"3,10"\n', "--format=csv")
     assert (code, records[0]) == (0, '{"column_1":0.05,"column_2":"2016-09-30","column_3":"1,2"}')
     for text in "--names", "has no century", "'1,2' in column 'column_3'", "--decimal ','":
         assert text in err
-    code, err, records = load("a.csv", b"land,2019\nx,5\n", "--format=csv")
-    assert (code, "--no-header" in err, records) == (1, True, [])
+
+
+@pytest.mark.parametrize(
+    ("data", "first", "warning"),
+    [
+        (b"land,2019,2020\nx,5,1999\ny,6,7\n", '{"land":"x","2019":5,"2020":1999}', ""),
+        (b"2000,2005,2010\n1800,1900,1850\n", '{"2000":1800,"2005":1900,"2010":1850}', ""),
+        (b"land,2019\nx,5\n", '{"land":"x","2019":5}', "if it is data, give --no-header"),
+        (b"land,1/22/20\nx,5\n", '{"land":"x","1/22/20":5}', "if it is data"),
+        (b"x,2019\ny,2020\n", '{"column_1":"x","column_2":2019}', "looks like data"),
+        (b"a,a,a_2\n1,2,3\n", '{"a":1,"a_3":2,"a_2":3}', "column 2 is named 'a_3'"),
+        (b",column_1\n1,2\n", '{"column_1":1,"column_1_2":2}', "is repeated"),
+        (b"Ada,London\nBob,Paris\n", '{"Ada":"Bob","London":"Paris"}', "(Ada, London); if it is"),
+        (b"Ada,NA\nBob,5\n", '{"Ada":"Bob","NA":5}', "if it is data"),
+        (b"name,paid\nBob,true\n", '{"name":"Bob","paid":true}', ""),
+        (b"shelf\n01-14-03\n", '{"shelf":"2003-01-14"}', "--column 'shelf=text' keeps the text"),
+        (b"a,n\nx,(5)\n", '{"a":"x","n":-5}', "is taken for a number, and written as -5"),
+        (b"at\n3/25/2026 1:05 PM\n", '{"at":"2026-03-25T13:05:00"}', "'3/25/2026 1:05 PM' in"),
+        (b"at\n2026-03-25 13:05\n", '{"at":"2026-03-25T13:05:00"}', ""),
+    ],
+)
+def test_each_guess_about_a_header_or_a_spelling_is_named(load, data, first, warning):
+    code, err, records = load("a.csv", data, "--format=csv")
+    assert (code, records[0], warning in err if warning else not err) == (0, first, True), err
+
+
+def test_an_option_that_names_the_header_or_a_column_ends_the_doubt(load):
+    for option in "--header-line=1", "--key-column=name", "--column=name=text":
+        assert load("a.csv", b"name\nAda\n", "--format=csv", option) == (0, "", ['{"name":"Ada"}'])
+    assert load("a.csv", b"Ada\n", "--format=csv", "--no-header") == (0, "", ['{"column_1":"Ada"}'])
 
 
 @pytest.mark.parametrize(

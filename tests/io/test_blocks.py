@@ -3,6 +3,7 @@
 import json
 import random
 import sys
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -12,6 +13,8 @@ from flowlog.io.csv_inference import CsvKinds
 from flowlog.io.csv_rows import CsvConverter, named_columns
 from flowlog.io.csv_table import CsvOptions, CsvTable
 from flowlog.io.json_rows import array_rows
+from flowlog.io.text_columns import TextColumn
+from flowlog.schema import spellings
 
 HEADER = "name;n;at;note"
 ODD_LINES = [
@@ -65,6 +68,53 @@ def test_arrow_and_python_read_the_same_csv(monkeypatch, seeds):
             patch.setitem(sys.modules, "flowlog.io.text_columns_arrow", None)
             assert read(data, 7 + seed % 30) == (whole, {"TextColumn"}), seed
     assert "ArrowTextColumn" in used
+
+
+def random_time(rng, odd):
+    """`odd`: how often a part is unusual or wrong."""
+
+    def part(usual, *others):
+        return rng.choice(others) if rng.random() < odd else usual
+
+    day = part(f"3/{rng.randint(27, 30)}/2026", "2/29/2024", "2/30/2026", "25 Oct 26", "2026-10-25")
+    rest = f":{rng.randrange(60):02}{part('', ':07', ':07.50', ':07.000', ':60', ':07.1234567')}"
+    end = part(" PM", "am", "", "Z", " +0530", " PM -03:00", " UTC", ":30", " CET", "-00:00", " ")
+    return f"{day}{part(' ', 'T', ', ', ':', ' , ')}{part(rng.randint(1, 12), 0, '02', 13, 24)}{rest}{end}"
+
+
+def read_times(cells, **options):
+    data = "".join(f"{cell};x\n" for cell in ["at", *cells]).encode()
+    table = CsvTable(lambda: iter([data]), "t", CsvOptions(separator=";", header_line=1, **options))
+    found, converter = (
+        CsvKinds(table, {}),
+        CsvConverter(table, named_columns(table, {0: "datetime"})),
+    )
+    rows = []
+    for block in map(found.add, table.blocks()):
+        values, errors = converter.rows(block).to_json()
+        rows += [str(errors[at]) if at in errors else one for at, one in enumerate(values)]
+    return rows, found.kinds(), list(found.warnings())
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_times_are_read_in_parts_as_the_parser_reads_them_whole(monkeypatch, seed):
+    rng = random.Random(seed)
+    cells = [random_time(rng, [0, 0.01, 0.3][seed % 3]) for _ in range(300)]
+    options = {"tz": ZoneInfo("Europe/Berlin")} if seed % 2 else {}
+    with monkeypatch.context() as patch:
+        patch.setattr(TextColumn, "rewritten", lambda self, *_, **__: self)
+        whole = read_times(cells, **options)
+    monkeypatch.setattr(csv_inference, "_OTHERS_MAX", 2)
+    assert read_times(cells, **options) == whole
+    monkeypatch.setattr(csv_table, "BLOCK_BYTES", 1000)
+    assert read_times(cells, **options) == whole
+
+
+def test_the_parser_sees_each_day_and_not_each_time(monkeypatch):
+    parsed, parse, rng = [], spellings.date_readings, random.Random(0)
+    monkeypatch.setattr(spellings, "date_readings", lambda cell: parsed.append(cell) or parse(cell))
+    assert read_times([random_time(rng, 0) for _ in range(2000)])[1][0] == "datetime"
+    assert len(parsed) < 50
 
 
 def items(tmp_path, text, max_bytes=1000):
