@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -97,6 +97,36 @@ def test_values_pass_exactly_through_topics_tables_and_worker_processes(form, va
     with unpack_app(pack_app(app)).test() as t:
         t.send("in", value, key="k")
         assert [record.value for record in t.read("out")] == [value]
+
+
+class Address(TypedDict, total=False):
+    city: str
+    since: date
+
+
+class Person(TypedDict):
+    name: str
+    is_new: NotRequired[bool]
+    homes: NotRequired[list[Address]]
+
+
+def test_avro_writes_a_typed_dict_that_lacks_keys():
+    app = fl.App("shop")
+    people, out = (app.topic(name, value=fl.avro(Person)) for name in ("in", "out"))
+    people.map(lambda one: Person(**one), name="copy").to(out)
+    whole = {"name": "a", "is_new": False, "homes": [{"city": "x", "since": date(2026, 1, 1)}]}
+    values = [{"name": "a"}, whole, {"name": "b", "homes": [{}, {"city": "y"}]}]
+    with unpack_app(pack_app(app)).test() as t:
+        for value in values:
+            t.send("in", value, key="k")
+        assert [record.value for record in t.read("out")] == values
+    with app.test():
+        encode = people.value_serde.encode
+        lacking, complete, _ = (encode(value)[:5] for value in values)
+        assert complete < lacking  # The released schema is registered first, and stays in use.
+        for wrong in {}, {"name": "a", "homes": None}:
+            with pytest.raises((TypeError, ValueError)):
+                encode(wrong)
 
 
 @pytest.mark.parametrize("form", FORMATS)

@@ -19,6 +19,7 @@ from flowlog.schema.model import DataType
 from flowlog.streams.serdes.exact import atoms_of, proof_for
 from flowlog.streams.serdes.typed_json import models_in, type_name, types_in
 
+from .absent_fields import AbsentFields, with_nulls
 from .binding import Codec, Place, Registration
 from .link import AnyRegistry, Cached, writer_schema
 from .plain_values import dumper, loader, with_defaults
@@ -45,9 +46,8 @@ class Avro:
                 )
         self._kind = kind
         self._is_derived = text is None
-        self._text = text or json.dumps(
-            avro_schema(describe(kind), type_name(kind), scale), separators=(",", ":")
-        )
+        self._scale = scale
+        self._text = text or self._derived(describe(kind))
         self._registration = registration
         try:
             _ = self._own
@@ -55,7 +55,22 @@ class Avro:
             raise ConfigError(f"the Avro schema is not valid: {error}") from None
 
     def __getstate__(self) -> dict[str, Any]:
-        return {name: one for name, one in vars(self).items() if name not in ("_own", "_write")}
+        cached = "_own", "_write", "_absent", "_with_nulls"
+        return {name: one for name, one in vars(self).items() if name not in cached}
+
+    def _derived(self, described: DataType) -> str:
+        schema = avro_schema(described, type_name(self._kind), self._scale)
+        return json.dumps(schema, separators=(",", ":"))
+
+    @cached_property
+    def _absent(self) -> AbsentFields:
+        return AbsentFields(describe(self._kind))
+
+    @cached_property
+    def _with_nulls(self) -> Avro:
+        """For values that lack a field. The others keep their schema, and so their bytes."""
+        text = self._derived(with_nulls(describe(self._kind)))
+        return Avro(self._kind, text, None, self._registration)
 
     @cached_property
     def _own(self) -> Parsed:
@@ -79,11 +94,23 @@ class Avro:
     def codec(self, place: Place) -> Codec:
         head = self._registration.head(place, lambda _: Schema(self._text))
         reader_of = Cached(place.link, partial(self._reader, place.is_key))
-        return Codec(
-            lambda value: head() + self._write(value),
-            lambda data: reader_of(id_in(data))(data),
-            is_framed=True,
-        )
+        head_with_nulls = self._registration.head(place, lambda _: Schema(self._with_nulls._text))
+
+        def encode(value: Any) -> bytes:
+            start = (
+                head()
+            )  # Always first: the schema with nulls can read this one, but not the reverse.
+            try:
+                return start + self._write(value)
+            except (TypeError, ValueError):
+                if not (self._is_derived and self._absent.are_possible):
+                    raise
+                if self._absent.without_nulls(plain := dumper(self._kind)(value)) != plain:
+                    raise  # None is no value of such a field.
+            payload = self._with_nulls._write(value)
+            return head_with_nulls() + payload
+
+        return Codec(encode, lambda data: reader_of(id_in(data))(data), is_framed=True)
 
     def _reader(
         self, is_key: bool, registry: AnyRegistry, schema_id: int
@@ -104,9 +131,15 @@ class Avro:
             for name in reader.left_out(writer) if reader else ():
                 raise lacking(name)
             load = whole_keys(self._kind, load)
+        if self._absent.are_possible:
+            load = partial(_load_without_nulls, self._absent, load)
         # Only a plain dict has room for the name of its branch.
         marks = any(one.kind == "json" for one in describe(self._kind).walk())
         return lambda data: load(writer.read(data, HEAD_BYTES, reader, marks_branches=marks))
+
+
+def _load_without_nulls(absent: AbsentFields, load: Callable[[Any], Any], plain: Any) -> Any:
+    return load(absent.without_nulls(plain))
 
 
 def _lacks_unit(written: dict[str, Any], read: dict[str, Any]) -> bool:
