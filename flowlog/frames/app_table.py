@@ -12,6 +12,7 @@ from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any, Final
 
+from flowlog.schema.inference import FieldPath
 from flowlog.streams.queries.row_filter import ColumnPath, RowFilter
 
 from .caveats import Caveat
@@ -81,6 +82,9 @@ class AppTable(Source):
 
     def interpreted(self) -> list[str]:
         return self._copy.interpreted()
+
+    def respelled(self) -> list[FieldPath]:
+        return self._copy.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:
         return self._copy.map_keys()

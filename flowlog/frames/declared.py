@@ -6,8 +6,9 @@ The columns are those that a step on frames gets. Only values that are plain dic
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -16,6 +17,8 @@ import pyarrow as pa
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.display import open_decoder
 from flowlog.registry.errors import RegistryError
+from flowlog.schema.declarations import restored_from_text
+from flowlog.schema.model import NULL, SCALAR_CLASSES, DataField, DataType
 from flowlog.streams.connection.connection import Connection
 from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.frames.columns import (
@@ -30,12 +33,12 @@ from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.reading import Reader, warn_if_incomplete
 from flowlog.streams.serdes.serde import Serde, plain_of
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
 from flowlog.streams.topology.topics import Topic
 
 from .formats import Formats
 from .layout import Layout
-from .published import SourceTypes
+from .published import PublishedTypes, SourceTypes
 from .raw import BATCH_ROWS, RAW
 from .records import TopicOptions
 from .source import Batches, Selection, Watch
@@ -106,16 +109,26 @@ class Converter:
             ) from error
         self._problems.append("" if self._problems else f"{place}: {error}")
 
-    def finish(self) -> Any:
-        """All rows. `add` must have had an empty batch, which gives the types."""
+    def finish(self, published: Callable[[], DataType]) -> Any:
+        """All rows. `add` must have had an empty batch, which gives the types.
+
+        `published`: the type that is published for plain dicts, such as that of their Parquet file.
+        """
         if self._problems:
             count, first = len(self._problems), self._problems[0]
             log.warning("%d invalid rows are left out; the first is %s", count, first)
         table = pa.concat_tables(self._tables)
         if self._values is None:
-            layout = Layout(self._name, [*RECORD_COLUMNS, *table.column_names])
+            reserved = [*RECORD_COLUMNS, *table.column_names]
+            layout = Layout(self._name, reserved)
             layout.learn(rows := list(map(layout.fields_of, self._dicts)))
             layout.settle()
+            fields = tuple(DataField(one.key, one.type) for one in layout.columns.values())
+            declared = restored_from_text(DataType("record", fields=fields), published())
+            if any(one.kind in SCALAR_CLASSES for one in declared.walk()):
+                layout = Layout(self._name, reserved, declared)
+                layout.learn(rows)
+                layout.settle()
             for one in layout.caveats():
                 log.warning("%s", one.text(self._name))
             for at, (name, column) in enumerate(layout.columns.items()):
@@ -146,7 +159,13 @@ def read_topic(
     with closing(_raw_batches(connection, topic.name, selection)) as batches:
         for raw in batches:
             converter.add(_with_own_columns(raw))
-    return converter.finish()
+    return converter.finish(partial(_published_type, connection, topic.name))
+
+
+def _published_type(connection: Connection, topic: str | None) -> DataType:
+    if topic is None or not isinstance(connection, KafkaConnection):
+        return NULL
+    return PublishedTypes(connection.cluster).of_topic(topic).value.type
 
 
 def _batch_of(records: Sequence[Any]) -> Any:
@@ -178,7 +197,13 @@ def _raw_batches(connection: Connection, topic: str, selection: Selection) -> Ba
 
 
 def read_table(
-    queries: QueryService, node: StoreNode, since: Time | None, until: Time | None, *, skips: bool
+    connection: Connection,
+    queries: QueryService,
+    node: StoreNode,
+    since: Time | None,
+    until: Time | None,
+    *,
+    skips: bool,
 ) -> Any:
     """See `Client.to_arrow`."""
     if node.window is None and (since is not None or until is not None):
@@ -192,7 +217,8 @@ def read_table(
     for some in _in_batches(iter(rows)):
         converter.add(pa.record_batch(_table_columns(some, has_windows=node.window is not None)))
     warn_if_incomplete(node.name, rows.complete_since_ms)
-    return converter.finish()
+    topic = node.topic.name if isinstance(node, TableSourceNode) else None
+    return converter.finish(partial(_published_type, connection, topic))
 
 
 def _in_batches(rows: Iterator[Any]) -> Iterator[Sequence[Any]]:

@@ -13,7 +13,7 @@ import pyarrow as pa
 from flowlog.errors import FlowlogError
 from flowlog.schema.declarations import with_times_in_text
 from flowlog.schema.declared_finder import finder_for
-from flowlog.schema.inference import FIELDS_MAX, TypeFinder
+from flowlog.schema.inference import FIELDS_MAX, FieldPath, TypeFinder
 from flowlog.schema.model import NULL, DataType
 from flowlog.schema.value_reading import (
     MISFITS,
@@ -190,6 +190,15 @@ class Layout:
             or not (one.is_inferred or one.kind in ("bool", "int"))
         ]
         return list(dict.fromkeys(names + ["value"] * (self._declared.form == "array")))
+
+    def respelled(self) -> list[FieldPath]:
+        """See `Source.respelled`."""
+        return [
+            path
+            for key, finder in self._finders.items()
+            for path, leaf in finder.leaves(self._names[key])
+            if leaf.is_respelled
+        ]
 
     def read_as_stored(self, names: Collection[str]) -> None:
         """See `Source.read_as_stored`. The columns that change must be learned again."""

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from flowlog.errors import FlowlogError
+from flowlog.schema.inference import FieldPath
 from flowlog.schema.value_reading import MISFITS
 
 from .caveats import Caveat
@@ -153,6 +154,10 @@ class RecordColumns:
 
     def interpreted(self) -> list[str]:
         return self.layout.interpreted() + ["_key"] * self._key.is_typed
+
+    def respelled(self) -> list[FieldPath]:
+        with self._decoding:
+            return self.layout.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:
         with self._decoding:

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from flowlog.client.offsets import OffsetRange
 from flowlog.errors import FlowlogError
+from flowlog.schema.inference import FieldPath
 
 from .caveats import Caveat
 
@@ -75,6 +76,10 @@ class Source(ABC):
     @abstractmethod
     def interpreted(self) -> list[str]:
         """The columns whose type may come from a declaration, or from the spelling of their text."""
+
+    @abstractmethod
+    def respelled(self) -> list[FieldPath]:
+        """The dates and times that are text as stored, such as `3/25/2026`. A path begins with its column."""
 
     @abstractmethod
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:

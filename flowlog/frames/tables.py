@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from flowlog.schema.inference import FieldPath
 from flowlog.streams.queries.row_filter import END, KEY, START, ColumnPath
 
 from .caveats import Caveat
@@ -113,6 +114,9 @@ class TableSource(Source):
 
     def interpreted(self) -> list[str]:
         return self._layout.interpreted() + ["_key"] * self._key.is_typed
+
+    def respelled(self) -> list[FieldPath]:
+        return self._layout.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:
         return {path: set(keys) for path, keys in self._layout.map_keys.copy().items()}

@@ -17,6 +17,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.registry.display import Decoder
 from flowlog.registry.schemas import is_framed
+from flowlog.schema.inference import FieldPath
 
 from .caveats import Caveat
 from .formats import Formats
@@ -131,6 +132,9 @@ class TopicSource(Source):
 
     def interpreted(self) -> list[str]:
         return self.columns.interpreted()
+
+    def respelled(self) -> list[FieldPath]:
+        return self.columns.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:
         return self.columns.map_keys()

@@ -226,7 +226,9 @@ class Client:
 
         if isinstance(source, Topic):
             return read_topic(self._connection, source, since, until, skips=skip_invalid)
-        return read_table(self._queries(), source._as_node(), since, until, skips=skip_invalid)
+        return read_table(
+            self._connection, self._queries(), source._as_node(), since, until, skips=skip_invalid
+        )
 
     def to_polars(
         self,

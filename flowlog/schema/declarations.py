@@ -97,6 +97,23 @@ def with_times_in_text(described: DataType) -> DataType:
     )
 
 
+def restored_from_text(found: DataType, declared: DataType) -> DataType:
+    """Declares only the decimals, durations and bytes among the text of an inferred type."""
+    if found.kind == "text" and declared.kind in ("decimal", "duration", "bytes"):
+        return declared
+    if found.kind == declared.kind == "list":
+        return DataType("list", items=(restored_from_text(found.items[0], declared.items[0]),))
+    if found.kind != "record":
+        return NULL
+    types = {one.name: one.type for one in declared.fields}
+    other = declared.items[1] if declared.kind == "map" else NULL
+    fields = (
+        DataField(one.name, restored_from_text(one.type, types.get(one.name, other)))
+        for one in found.fields
+    )
+    return DataType("record", fields=tuple(fields))
+
+
 def combined(
     types: Sequence[DataType], *, are_alternatives: bool = False
 ) -> tuple[DataType, list[tuple[str, ...]]]:

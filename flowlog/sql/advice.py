@@ -54,6 +54,19 @@ def blob_warnings(names: list[str], types: list[object]) -> list[str]:
     ]
 
 
+def text_warning(name: str, *, is_stored: bool) -> str:
+    """For a statement that makes text of dates or times which are stored in another spelling."""
+    name = as_typed(name)
+    if is_stored:
+        return (
+            f"the statement reads {name} as stored, where text compares as text, because it casts or"
+            " joins it as text; for a date in ISO 8601, use strftime"
+        )
+    return (
+        f"the statement reads {name} as dates or times, so its text is ISO 8601, and not as stored"
+    )
+
+
 def mentions(text: str, name: str) -> bool:
     return re.search(rf"(?i)(?<!\w){re.escape(name)}(?!\w)", text) is not None
 

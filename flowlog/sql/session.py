@@ -21,13 +21,14 @@ from flowlog.frames.source import ColumnsChangedError, Source, Watch
 from flowlog.registry.display import open_decoder
 
 from . import lockdown
-from .advice import blob_warnings, type_hint, type_warnings, whole_row_warnings
+from .advice import blob_warnings, text_warning, type_hint, type_warnings, whole_row_warnings
 from .catalog import Catalog, Decoding
 from .hidden_fields import topics_to_search
 from .needs import Needs, describes, syntax_tree
 from .problems import Problem, keyword_hint, quoting_hint
 from .result_cells import HAS_MONTHS, Cells, SelectList, conversions, result_schema
 from .stored_types import keys_in_other_case, stored_type_attempts
+from .text_uses import query_tree, wanted_text
 from .views import UNREAD, Views
 
 T = TypeVar("T")
@@ -206,8 +207,8 @@ class Query:
         self._attempts: Iterator[str] | None = None
         self._type_error: BaseException | None = None
         """What the attempts with stored types are to avoid."""
-        self._as_structs: dict[Source, set[str]] = {}
-        """The columns of maps that are read as stored."""
+        self._as_stored: dict[Source, set[str]] = {}
+        """The columns that are read as stored in all attempts."""
         self._described: set[str] = set()
         self._warned: set[str] = set()
         catalog.open_dotted(text)
@@ -229,6 +230,7 @@ class Query:
             for topic in topics_to_search(self._tree, self.catalog.topics):
                 if topic.is_sampled:
                     topic.learn_all()
+            self._read_texts_as_stored()
             views = Views(self._connection, self.catalog.sources)
             with ExitStack() as afterwards, self._session.transaction(views):
                 try:
@@ -248,13 +250,28 @@ class Query:
                     return
             self._recover(failure)
 
+    def _read_texts_as_stored(self) -> None:
+        """For the dates and times of which the statement wants the stored text."""
+        for source in self.catalog.sources.values():
+            kept, new = self._as_stored.setdefault(source, set()), set[str]()
+            for path in source.respelled():
+                column, name = str(path[0]), [*filter(None, path)][-1]
+                tree = self._tree if self.is_select else query_tree(self._connection, self.text)
+                if (wanted := wanted_text(tree, name)) == "stored":
+                    new.add(column)
+                if wanted:
+                    self._warn_once([text_warning(name, is_stored=wanted == "stored")])
+            if new - kept:
+                kept |= new
+                source.read_as_stored(kept)
+
     def _finds_keys_in_other_case(self) -> bool:
         is_found = False
         for source in self.catalog.sources.values():
             for column, key in keys_in_other_case(source, self.text):
-                if column not in self._as_structs.setdefault(source, set()):
+                if column not in self._as_stored.setdefault(source, set()):
                     is_found = True
-                    self._as_structs[source].add(column)
+                    self._as_stored[source].add(column)
                     self.watch.warnings[f"case {column}"] = (
                         f"the statement reads {column} as stored, where text compares as text,"
                         f" because it writes the key {key!r} in another case"
@@ -262,7 +279,7 @@ class Query:
         return is_found
 
     def _read_maps_as_structs(self) -> None:
-        for source, columns in self._as_structs.items():
+        for source, columns in self._as_stored.items():
             source.read_as_stored(columns)
 
     def _look_beyond_samples(self) -> None:
@@ -371,7 +388,7 @@ class Query:
     def _try_stored_types(self, failure: BaseException) -> None:
         if self._attempts is None:
             self._attempts = stored_type_attempts(
-                self.catalog.sources.values(), self.text, self._as_structs
+                self.catalog.sources.values(), self.text, self._as_stored
             )
             self._type_error = self._explained(failure)
         assert self._type_error is not None

@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from uuid import uuid4
 
@@ -12,8 +12,12 @@ import pytest
 import flowlog as fl
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.control.type_log import publish_loaded_type
 from flowlog.streams.testing import START_MS
-from tests.frames.logs import producer_of
+from flowlog.streams.transports.direct.transport import admin_of
+from tests.frames.logs import cluster_of, producer_of
+from tests.io.driving import Driver
+from tests.io.test_files import parquet_of
 
 LARGE = 2**63 - 1
 
@@ -84,6 +88,17 @@ def test_the_columns_of_dicts_come_from_all_values(app, connect):
         for value in {"a": 1}, {"a": 1.5, "b": [True]}:
             client.send(events, value, key="k")
         assert client.to_polars(events).select("a", "b").rows() == [(1, None), (1.5, [True])]
+
+
+def test_dicts_from_parquet_have_the_numbers_of_their_file(app, flowlog_broker, tmp_path):
+    price = Decimal("90071992547409.93")
+    row = {"zip": "10115", "price": price, "line": {"taxes": [price]}, "took": timedelta(1)}
+    (tmp_path / "a.parquet").write_bytes(parquet_of(**{name: [one] for name, one in row.items()}))
+    source, rows = fl.io.files(tmp_path, value=dict, settle="0s"), topic_of(app, value=dict)
+    with app.connect(flowlog_broker.bootstrap) as client:
+        client.send(rows, Driver(source).poll()[0], key="k")
+        publish_loaded_type(admin_of(cluster_of(flowlog_broker)), rows.name, source.data_type())
+        assert client.to_polars(rows).select(*row).to_dicts() == [row]
 
 
 @pytest.mark.parametrize("bad", [b'{"item":"a"}', b'{"item":"a","count":1,"price":"1e-19"}'])

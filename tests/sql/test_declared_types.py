@@ -4,7 +4,7 @@ import json
 import re
 from contextlib import contextmanager
 from dataclasses import field, make_dataclass
-from datetime import date, timedelta
+from datetime import date, time, timedelta
 from decimal import Decimal
 from uuid import UUID, uuid4
 
@@ -266,6 +266,61 @@ def test_a_declaration_does_not_stop_a_csv_file_from_loading(cluster, topic, ask
     declare(cluster, topic, value=Part)
     ask("produce", topic, "--format", "csv", stdin="qty\n7\nmany\n")
     assert ask("export", topic, "--values-only").split() == ['{"qty":"7"}', '{"qty":"many"}']
+
+
+@pytest.mark.parametrize(
+    ("hint", "cell", "options", "stored"),
+    [
+        (str, "01-14-03", [], "01-14-03"),
+        (str | None, "3/25/2026 1:05 PM", [], "3/25/2026 1:05 PM"),
+        (str | int, "01-14-03", [], "01-14-03"),
+        (str, "01-14-03", ["--column=x=date"], "2003-01-14"),
+        (str, "25.03.2026", ["--dates=day-first"], "2026-03-25"),
+        (str, "2026-03-25 10:00", ["--tz=Europe/Berlin"], "2026-03-25T10:00:00+01:00"),
+        (bool, "yes", [], True),
+        (date, "20260325", [], "2026-03-25"),
+        (time, "9:30", [], "09:30:00"),
+    ],
+)
+def test_a_declaration_beats_every_guess(cluster, topic, ask, hint, cell, options, stored):
+    declare(cluster, topic, value=make_dataclass("Row", [("x", hint)]))
+    ask("produce", topic, "--format=csv", *options, stdin=f"x\n{cell}\n")
+    assert json.loads(ask("consume", topic, "-e", "-f", "%v")) == {"x": stored}
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [dict[str, str]],
+        [make_dataclass("Row", [("shelf", hint)]) for hint in (str, str | None)],
+    ],
+)
+def test_text_stays_text_however_it_is_declared(cluster, topic, ask, values):
+    for number, value in enumerate(values):
+        declare(cluster, topic, app=f"shop{number}", value=value)
+    options = "--format=csv", "--dates=month-first", "--column=day=date"
+    ask("produce", topic, *options, stdin="shelf,day\n01-14-03,1/2/2026\n")
+    assert ask("consume", topic, "-e", "-f", "%v") == '{"shelf":"01-14-03","day":"2026-01-02"}\n'
+
+
+def test_a_statement_gets_the_text_of_a_date_that_it_is_written_for(flowlog_broker, topic, sql):
+    days = ["3/25/2026", "12/1/2025"]
+    rows = [{"day": one, "took": "1:02:03", "in": {"days": [one]}} for one in days]
+    write(flowlog_broker, topic, rows)
+    stored, iso = "as stored, where", "its text is ISO 8601"
+    for text, answer, warning in [
+        ("max(try_cast(took as interval)) from $", ["01:02:03"], stored),
+        ("count(*) from $ where day::varchar like '3/%'", ["1"], stored),
+        ("d || '!' from (select day d from $)", ["3/25/2026!", "12/1/2025!"], stored),
+        ("split_part($.in.days[1]::text, '/', 1) from $", ["3", "12"], stored),
+        ("count(*) from $ where day::varchar like '2026-03%'", ["1"], iso),
+        ("left(day::varchar, 7) from $", ["2026-03", "2025-12"], iso),
+        ("day::varchar from $ where day > '2026-01-01'", ["2026-03-25"], iso),
+        ("max(try_cast(day || ' 1:00' as timestamp)) from $", ["2026-03-25 01:00:00"], iso),
+        ("max(day)::varchar, max(hour(took)) from $", ["2026-03-25,1"], None),
+    ]:
+        assert sql(f"select {text}", warning) == answer, text
+    assert sql("create table c as select day::varchar from $; from c", stored) == days
 
 
 def test_json_keeps_the_released_spelling_of_intervals(ask):

@@ -1,0 +1,152 @@
+"""Finds the fields that a statement turns into text, although they are read as dates or times.
+
+DuckDB would spell the stored `3/25/2026` as `2026-03-25` there, without an error. A statement may be
+written for either spelling, so its constants and its other uses of the field decide.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from typing import Any, Final, Literal
+
+from .needs import Node, syntax_tree
+
+Use = Literal["stored", "text", "iso", "time"]
+"""Only the stored text makes sense; any text does; it is meant to be ISO 8601; it is no text."""
+
+_TEXT_TYPES: Final = {"varchar", "text", "string", "char", "bpchar", "nvarchar", "json"}
+_TO_TEXT: Final = {
+    *("||", "concat", "concat_ws", "format", "printf"),
+    *("string_agg", "group_concat", "listagg", "to_json", "json_quote", "json_object", "json_array"),
+}  # fmt: skip
+_PASSING: Final = {
+    *("OPERATOR_COALESCE", "ARRAY_EXTRACT", "STRUCT_EXTRACT", "struct_extract", "list_extract"),
+    *("unnest", "nullif", "any_value", "first", "last", "list", "array_agg"),
+}
+_INDIFFERENT: Final = {"OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL", "count"}
+_SEARCHING: Final = {
+    "contains",
+    "ends_with",
+    "position",
+    "replace",
+    "split_part",
+    "string_split",
+    "strpos",
+}
+"""Their constant may be anywhere in the text."""
+_ISO_SHAPES: Final = "9999-99-99", "9999-99-99 99:99:99", "9999-99-99 99:99:99+99", "99:99:99"
+_ISO_STARTS: Final = {1, 6, 9, 12, 15, 18}
+_ISO_ENDS: Final = {4, 7, 10, 13, 16, 19}
+_QUERY_WITHIN: Final = re.compile(
+    r"(?is).*?(?:\bcopy\s*\((.*)\)\s*to\b.*|(\(\s*)?\b((?:select|from|with)\b.*))"
+)
+
+
+def query_tree(connection: Any, text: str) -> Node:
+    """Of the query within a statement such as CREATE TABLE AS, INSERT or COPY."""
+    found = _QUERY_WITHIN.fullmatch(text)
+    return syntax_tree(connection, (found[1] or (found[2] or "") + found[3]) if found else text)
+
+
+def wanted_text(tree: Node, name: str) -> Literal["stored", "iso"] | None:
+    """Which text of the field the statement wants. None if it makes no text of it."""
+    names, uses = {name.lower()}, set[Use]()
+    count = 0
+    while count < len(names):  # Each round may find further aliases.
+        count = len(names)
+        for node, parents in _with_parents(tree, ()):
+            if _name_of(node) in names:
+                while parents and _operation(parents[-1]) in _PASSING:
+                    node, parents = parents[-1], parents[:-1]
+                if node.get("alias"):
+                    names.add(node["alias"].lower())
+                uses.update(_uses(parents))
+    if "stored" in uses or uses == {"text"}:
+        return "stored"
+    return "iso" if uses - {"time"} else None
+
+
+def _with_parents(part: Any, parents: tuple[Node, ...]) -> Iterator[tuple[Node, tuple[Node, ...]]]:
+    left = [(part, parents)]
+    while left:
+        part, parents = left.pop()
+        if isinstance(part, dict):
+            yield part, parents
+            inner = (*parents, part) if "type" in part else parents  # An argument has a wrapper.
+            left += [(one, inner) for one in part.values()]
+        elif isinstance(part, list):
+            left += [(one, parents) for one in part]
+
+
+def _name_of(node: Node) -> str:
+    """Of a column, or of a field as in `a.day` and `a['day']`."""
+    if node.get("class") == "COLUMN_REF":
+        return str(node["column_names"][-1]).lower()
+    is_field = _operation(node) in ("ARRAY_EXTRACT", "STRUCT_EXTRACT", "struct_extract")
+    return str(_constant(_operands(node)[-1])).lower() if is_field else ""
+
+
+def _operation(node: Node) -> str:
+    return str(node.get("function_name", "")).lower() or str(node.get("type"))
+
+
+def _uses(parents: tuple[Node, ...]) -> Iterator[Use]:
+    parent = parents[-1]
+    if (target := _cast_target(parent)) == "interval":
+        yield "stored"
+    elif target in _TEXT_TYPES or _operation(parent) in _TO_TEXT:
+        if any(_cast_target(one).startswith(("date", "timestamp")) for one in parents):
+            yield "iso"
+        else:
+            yield from _text_uses(parents[-2] if target else parent)
+    elif _operation(parent) not in ("SELECT_NODE", *_INDIFFERENT):
+        yield "time"
+
+
+def _text_uses(user: Node) -> Iterator[Use]:
+    """From the constants of the expression that takes the text."""
+    operation = _operation(user)
+    constants = [_constant(one) for one in _operands(user) if operation not in _TO_TEXT]
+    if _cast_target(user) == "interval":
+        yield "stored"
+    elif operation in ("left", "substr", "substring"):
+        *_, start, length = 1, 1, *(one for one in constants if isinstance(one, int))
+        yield "iso" if start in _ISO_STARTS and start + length - 1 in _ISO_ENDS else "text"
+    elif texts := [one for one in constants if isinstance(one, str) and one]:
+        if "regexp" in operation:
+            yield "stored" if "/" in texts[0] else "iso" if "-" in texts[0] else "text"
+        else:
+            is_pattern = "~~" in operation or "like" in operation
+            start = "%" * (operation in _SEARCHING)
+            yield (
+                "iso" if _fits_iso(texts[0] if is_pattern else f"{start}{texts[0]}%") else "stored"
+            )
+    else:
+        yield "text"
+
+
+def _cast_target(node: Node) -> str:
+    return str(node.get("type_expr", {}).get("type_name", "")).lower()
+
+
+def _operands(node: Node) -> list[Node]:
+    sides = [node[side] for side in ("left", "right", "lower", "upper") if node.get(side)]
+    arguments = [one["expression"] for one in node.get("arguments", ())]
+    return [*node.get("children", ()), *arguments, *sides]
+
+
+def _constant(node: Node) -> str | int | None:
+    match node.get("literal"):
+        case {"kind": "STRING", "text": str(text)}:
+            return text
+        case {"kind": "INTEGER", "text": str(text)} if text.isdecimal():
+            return int(text)
+    return None
+
+
+def _fits_iso(pattern: str) -> bool:
+    """Whether a pattern of LIKE can match a date or a time as DuckDB spells it."""
+    shape = re.sub(r"\d", "9", pattern).replace("%", "*").replace("_", "?")
+    return not re.match("[3-9]", pattern) and any(fnmatchcase(one, shape) for one in _ISO_SHAPES)

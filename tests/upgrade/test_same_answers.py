@@ -1,0 +1,282 @@
+"""Releases load the same CSV files and answer the same SQL. A difference must be a corrected result.
+
+FLOWLOG_EXAMPLES multiplies the generated inputs. FLOWLOG_CSV_FOLDER adds the files of a folder.
+"""
+
+import csv
+import json
+import os
+import random
+import re
+from collections import Counter, defaultdict
+from dataclasses import make_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from flowlog.client.topics import NewTopic, create_topic
+from tests.docs.blocks import DOCS
+from tests.frames.logs import cluster_of, declare, write
+from tests.upgrade.releases import THIRD, TREE, python
+
+pytestmark = pytest.mark.thorough
+
+EXAMPLES = int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
+FOURTH = "2c315a43"
+RELEASES = THIRD, FOURTH, TREE
+RUN_ALL = """
+import contextlib, io, json, sys
+from flowlog.cli.main import main
+
+results = []
+for arguments in json.load(sys.stdin):
+    out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in "12")
+    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+        code = main(arguments)
+    results.append([int(code), *(one.buffer.getvalue().decode() for one in (out, err))])
+print(json.dumps(results))
+"""
+
+
+def run_all(release, broker, commands, folder):
+    """The exit code, the output and the messages of each command, from one process."""
+    commands = [["-b", broker.bootstrap, *one] for one in commands]
+    return json.loads(python(release, "-c", RUN_ALL, input=json.dumps(commands), cwd=folder))
+
+
+def check_kinds(differences):
+    """Each is a release, the words of docs/upgrading.md for its kind or None, and its details."""
+    counts = Counter((release, kind) for release, kind, _ in differences)
+    print(*(f"{count} {release}: {kind}" for (release, kind), count in counts.items()), sep="\n")
+    unknown = [f"{release}: {details}" for release, kind, details in differences if not kind]
+    assert not unknown, "\n".join(unknown[:40])
+    page = (DOCS / "upgrading.md").read_text()
+    assert [kind for _, kind in counts if kind not in page] == []
+
+
+def moment(rng):
+    return datetime(2001, 1, 1) + timedelta(seconds=rng.randrange(25 * 365 * 86_400))
+
+
+def spelled(form):
+    return lambda rng: re.sub(r"~0?", "", moment(rng).strftime(form))
+
+
+TIMES = {
+    name: spelled(form)
+    for name, form in {
+        "iso_day": "%Y-%m-%d",
+        "iso_local": "%Y-%m-%dT%H:%M:%S",
+        "iso_utc": "%Y-%m-%d %H:%M:%SZ",
+        "us_day": "~%m/~%d/%Y",
+        "us_local": "~%m/~%d/%Y ~%I:%M %p",
+        "de_day": "%d.%m.%Y",
+        "de_local": "%d.%m.%Y %H:%M:%S",
+        "named_day": "%d %b %Y",
+        "shelf": "%m-%d-%y",
+        "took": "~%H:%M:%S",
+        "minutes": "%H:%M",
+    }.items()
+}
+CELLS = TIMES | {
+    "word": lambda rng: rng.choice(["Ada", "Köln", "a,b", 'say "x"', "Nan", "3 apples"]),
+    "count": lambda rng: str(rng.randrange(-5, 999)),
+    "price": lambda rng: f"{rng.random() * 99:.2f}",
+    "grouped": lambda rng: f"{rng.random() * 10**6:,.2f}",
+    "comma": lambda rng: f"{rng.randrange(9)},{rng.randrange(9)}",
+    "loose": lambda rng: rng.choice([".05", "+1.5", "1e5", "nan", "7"]),
+    "zip": lambda rng: f"0{rng.randrange(10**4):04}",
+    "paid": lambda rng: rng.choice(["true", "FALSE"]),
+}
+
+
+def generated_csv(rng, path):
+    """Returns the cells of its column `code`, which a declared topic has as `str`."""
+    kinds = rng.choices(list(CELLS), k=rng.randint(2, 4))
+    names = ["code", *(f"{kind}{at}" for at, kind in enumerate(kinds[1:]))]
+    rows = [
+        [rng.choice(["", "NA"]) if rng.random() < 0.05 else CELLS[kind](rng) for kind in kinds]
+        for _ in range(rng.choice([3, 20, 150]))
+    ]
+    header = rng.choice(["plain"] * 5 + ["years", "repeated"])
+    if header != "plain":
+        names += ["2019", "2020"] if header == "years" else ["n", "n"]
+        rows = [[*row, str(rng.randrange(99)), "7"] for row in rows]
+    with path.open("w", newline="") as file:
+        csv.writer(file, delimiter=rng.choice(",,;\t")).writerows([names, *rows])
+    return [row[0] for row in rows if "".join(row)]
+
+
+def cell_kind(release, old, new, as_written):
+    """Why the values of one column differ. `as_written`: they are the cells of a declared `str`."""
+    changed = [(a, b) for a, b in zip(old, new, strict=True) if a != b]
+    if as_written:
+        return "in a field declared `str`"
+    if release != THIRD:
+        return None
+    if all(isinstance(a, str) for a in old):
+        if all(not isinstance(b, str) or re.match(r"\d+[-:]\d\d[-:]\d\d", b) for _, b in changed):
+            return "numbers, dates and times"
+    elif all(re.fullmatch(r"-?\d+,\d+|NA|", b) for _, b in changed if isinstance(b, str)):
+        return "in a file with commas" if all(isinstance(b, str) for b in new) else None
+    return None
+
+
+def test_csv_files_give_the_same_records(flowlog_broker, tmp_path):
+    rng, cluster = random.Random(1), cluster_of(flowlog_broker)
+    for topic in "plain-rows", "declared-rows":
+        create_topic(cluster, NewTopic(topic, 1))
+    declare(cluster, "declared-rows", app="rows", value=make_dataclass("Row", [("code", str)]))
+    files = []
+    for number in range(30 * EXAMPLES):
+        codes = generated_csv(rng, path := tmp_path / f"{number}.csv")
+        files.append((path, "declared-rows", codes) if number % 3 else (path, "plain-rows", None))
+    if folder := os.environ.get("FLOWLOG_CSV_FOLDER"):
+        files += [(path, "plain-rows", None) for path in sorted(Path(folder).rglob("*.csv"))]
+    results = {}
+    for release in RELEASES:
+        commands = [
+            ["produce", topic, str(path), "--format", "csv", "-k", f"{release}/{number}"]
+            for number, (path, topic, _) in enumerate(files)
+        ]
+        results[release] = run_all(release, flowlog_broker, commands, tmp_path)
+    commands = [
+        ["consume", topic, "-e", "-f", "%k %v"] for topic in ("plain-rows", "declared-rows")
+    ]
+    records = defaultdict(list)
+    for _, out, _ in run_all(TREE, flowlog_broker, commands, tmp_path):
+        for key, _, value in (line.partition(" ") for line in out.split("\n")[:-1]):
+            records[key].append(
+                json.loads(value, parse_float=Decimal, parse_constant=lambda x: [x])
+            )
+
+    def differences(release, number, codes):
+        (old_code, _, old_error), (code, _, error) = results[release][number], results[TREE][number]
+        old, new = records[f"{release}/{number}"], records[f"{TREE}/{number}"]
+        if old_code and not code:
+            kind = None
+            if "columns named" in old_error:
+                kind = "with a repeated name"
+            elif "should name the columns" in old_error:
+                is_data = "looks like data" in error
+                kind = "whose first row is data" if is_data else "years as column names"
+            yield kind, old_error
+        elif code != old_code or len(old) != len(new):
+            yield None, error
+        elif old != new:
+            for name in dict.fromkeys(name for row in (*old, *new) for name in row):
+                before, now = ([row.get(name) for row in rows] for rows in (old, new))
+                if before != now:
+                    kind = cell_kind(release, before, now, name == "code" and now == codes)
+                    yield (
+                        kind,
+                        (name, next(p for p in zip(before, now, strict=True) if p[0] != p[1])),
+                    )
+
+    loaded = [number for number, (code, _, _) in enumerate(results[TREE]) if not code]
+    print(len(files), "files,", len(loaded), "loaded")
+    print(*(error for code, _, error in results[TREE] if code), sep="")
+    assert len(loaded) > 0.8 * len(files)
+    for number in loaded:
+        if codes := files[number][2]:
+            assert [row["code"] for row in records[f"{TREE}/{number}"]] == codes
+    check_kinds(
+        [
+            (release, kind, (files[number][0], details))
+            for release in (THIRD, FOURTH)
+            for number, (_, _, codes) in enumerate(files)
+            for kind, details in differences(release, number, codes)
+        ]
+    )
+
+
+FIELDS = {
+    **{name: (str, make) for name, make in TIMES.items()},
+    "day_or_local": (str, lambda rng: rng.choice([TIMES["iso_day"], TIMES["iso_local"]])(rng)),
+    "word": (str, CELLS["word"]),
+    "n": (int, lambda rng: rng.randrange(99)),
+    "ratio": (float, lambda rng: rng.randrange(99) / 4),
+    "due": (date, TIMES["iso_day"]),
+    "seen": (datetime, TIMES["iso_utc"]),
+    "opens": (time, spelled("%H:%M:%S")),
+    "total": (Decimal, lambda rng: str(rng.randrange(999) / 4)),
+    "id": (UUID, lambda rng: str(UUID(int=rng.getrandbits(128)))),
+    "span": (timedelta, lambda rng: f"PT{rng.randrange(1, 999)}S"),
+}
+RESPELLED = {"us_day", "us_local", "de_day", "de_local", "named_day", "took", "day_or_local"}
+DECLARED_TYPES = {"opens", "total", "id", "span"}
+OF_TEXT = [
+    "select count(*) r from {t} where {f}::varchar like '{start}%'",
+    "select count(*) r from {t} where cast({f} as text) = '{text}'",
+    "select try_cast({f} as interval)::varchar r from {t} order by _offset",
+    "select {f}::varchar r from {t} order by _offset",
+    "select {f} || '!' r from {t} order by _offset",
+    "select concat(x, '!') r from (select {f} x, _offset from {t}) order by _offset",
+    "select string_agg({f}, ';' order by _offset) r from {t}",
+    "select max(length({f})) r from {t}",
+    "select count(*) r from {t} where {f} like '{start}%'",
+    "select split_part({f}, '/', 1) r from {t} order by _offset",
+    "select count(try_strptime({f}, '%m/%d/%Y')) r from {t}",
+]
+"""They are written for the stored text, so they have the answers of 02b56778."""
+OF_VALUES = [
+    "select {f} r from {t} order by _offset",
+    "select min({f}) a, max({f}) b from {t}",
+    "select _offset r from {t} order by {f}, _offset",
+    "select count(*) r from {t} where {f} = '{text}'",
+    "select count(*) r from {t} where {f} > '2015-01-01'",
+    "select count(distinct {f}) r from {t}",
+    "select max(year({f})) r from {t}",
+    "select count(try_cast({f} as date)) r from {t}",
+    "select sum(try_cast({f} as double)) r from {t}",
+    "select coalesce({f}, '{text}') r from {t} order by _offset",
+    "select count(*) r from {t} where {f}::varchar like '201%'",
+    "select left({f}::varchar, 7) r from {t} order by _offset",
+    "select {f}::varchar r from {t} order by {f}, _offset",
+]
+"""They have the answers of 2c315a43."""
+
+
+def test_statements_give_the_same_answers(flowlog_broker, tmp_path):
+    rng, cluster = random.Random(1), cluster_of(flowlog_broker)
+    rows = [{name: make(rng) for name, (_, make) in FIELDS.items()} for _ in range(20)]
+    for topic in "plain", "declared":
+        create_topic(cluster, NewTopic(topic, 1))
+        write(flowlog_broker, topic, [*rows, dict.fromkeys(FIELDS)])
+    hints = [(name, hint | None) for name, (hint, _) in FIELDS.items()]
+    declare(cluster, "declared", app="answers", value=make_dataclass("Row", hints))
+    cases = [
+        (t, f, form) for t in ("plain", "declared") for f in FIELDS for form in OF_TEXT + OF_VALUES
+    ]
+    cases = [
+        ("plain", "us_day", OF_TEXT[0]),
+        ("plain", "took", OF_TEXT[2]),
+        *rng.sample(cases, min(len(cases), 20 * EXAMPLES)),
+    ]
+    texts = [
+        form.format(t=topic, f=name, text=rows[0][name], start=str(rows[0][name])[:3])
+        for topic, name, form in cases
+    ]
+    commands = [["sql", "-o", "csv", text] for text in texts]
+    results = [run_all(release, flowlog_broker, commands, tmp_path) for release in RELEASES]
+    differences = []
+    for (topic, name, form), text, *answers in zip(cases, texts, *results, strict=True):
+        third, fourth, now = (None if code else out for code, out, _ in answers)
+        is_declared = topic == "declared" and name in DECLARED_TYPES
+        is_respelled = topic == "plain" and name in RESPELLED
+        details = text, *(str(one)[:70] for one in (third, fourth, now)), answers[-1][2][:200]
+        if now != third:
+            kind = None
+            if now == fourth is not None and is_declared:
+                kind = "a declared decimal, duration, UUID"
+            elif now == fourth is not None and is_respelled and (form in OF_VALUES or not third):
+                kind = "a decimal, a date, a time"
+            differences.append((THIRD, kind, details))
+        if now != fourth:
+            is_mended = now == third is not None and (form in OF_TEXT or fourth is None)
+            differences.append((FOURTH, "the text of a date" if is_mended else None, details))
+    print(len(texts), "statements,", sum(not code for code, _, _ in results[-1]), "answered")
+    check_kinds(differences)
