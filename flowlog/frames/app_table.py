@@ -83,7 +83,7 @@ class AppTable(Source):
     def interpreted(self) -> list[str]:
         return self._copy.interpreted()
 
-    def respelled(self) -> list[FieldPath]:
+    def respelled(self) -> dict[FieldPath, str]:
         return self._copy.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:

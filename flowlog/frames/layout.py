@@ -191,14 +191,14 @@ class Layout:
         ]
         return list(dict.fromkeys(names + ["value"] * (self._declared.form == "array")))
 
-    def respelled(self) -> list[FieldPath]:
+    def respelled(self) -> dict[FieldPath, str]:
         """See `Source.respelled`."""
-        return [
-            path
+        return {
+            path: leaf.data_type().kind
             for key, finder in self._finders.items()
             for path, leaf in finder.leaves(self._names[key])
             if leaf.is_respelled
-        ]
+        }
 
     def read_as_stored(self, names: Collection[str]) -> None:
         """See `Source.read_as_stored`. The columns that change must be learned again."""

@@ -155,7 +155,7 @@ class RecordColumns:
     def interpreted(self) -> list[str]:
         return self.layout.interpreted() + ["_key"] * self._key.is_typed
 
-    def respelled(self) -> list[FieldPath]:
+    def respelled(self) -> dict[FieldPath, str]:
         with self._decoding:
             return self.layout.respelled()
 

@@ -78,8 +78,8 @@ class Source(ABC):
         """The columns whose type may come from a declaration, or from the spelling of their text."""
 
     @abstractmethod
-    def respelled(self) -> list[FieldPath]:
-        """The dates and times that are text as stored, such as `3/25/2026`. A path begins with its column."""
+    def respelled(self) -> dict[FieldPath, str]:
+        """The kinds of the dates and times that are text as stored, such as `3/25/2026`, by path."""
 
     @abstractmethod
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:

@@ -115,7 +115,7 @@ class TableSource(Source):
     def interpreted(self) -> list[str]:
         return self._layout.interpreted() + ["_key"] * self._key.is_typed
 
-    def respelled(self) -> list[FieldPath]:
+    def respelled(self) -> dict[FieldPath, str]:
         return self._layout.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:

@@ -133,7 +133,7 @@ class TopicSource(Source):
     def interpreted(self) -> list[str]:
         return self.columns.interpreted()
 
-    def respelled(self) -> list[FieldPath]:
+    def respelled(self) -> dict[FieldPath, str]:
         return self.columns.respelled()
 
     def map_keys(self) -> dict[tuple[str, ...], set[str]]:

@@ -254,10 +254,10 @@ class Query:
         """For the dates and times of which the statement wants the stored text."""
         for source in self.catalog.sources.values():
             kept, new = self._as_stored.setdefault(source, set()), set[str]()
-            for path in source.respelled():
+            for path, kind in source.respelled().items():
                 column, name = str(path[0]), [*filter(None, path)][-1]
                 tree = self._tree if self.is_select else query_tree(self._connection, self.text)
-                if (wanted := wanted_text(tree, name)) == "stored":
+                if (wanted := wanted_text(tree, name, kind)) == "stored":
                     new.add(column)
                 if wanted:
                     self._warn_once([text_warning(name, is_stored=wanted == "stored")])

@@ -36,7 +36,12 @@ _SEARCHING: Final = {
     "strpos",
 }
 """Their constant may be anywhere in the text."""
-_ISO_SHAPES: Final = "9999-99-99", "9999-99-99 99:99:99", "9999-99-99 99:99:99+99", "99:99:99"
+_EQUALITIES: Final = {"COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_IN", "COMPARE_NOT_IN"}
+_ISO_SHAPES: Final = {
+    "date": ["9999-99-99"],
+    "datetime": ["9999-99-99 99:99:99", "9999-99-99 99:99:99+99"],
+    "time": ["99:99:99"],
+}
 _ISO_STARTS: Final = {1, 6, 9, 12, 15, 18}
 _ISO_ENDS: Final = {4, 7, 10, 13, 16, 19}
 _QUERY_WITHIN: Final = re.compile(
@@ -50,7 +55,7 @@ def query_tree(connection: Any, text: str) -> Node:
     return syntax_tree(connection, (found[1] or (found[2] or "") + found[3]) if found else text)
 
 
-def wanted_text(tree: Node, name: str) -> Literal["stored", "iso"] | None:
+def wanted_text(tree: Node, name: str, kind: str) -> Literal["stored", "iso"] | None:
     """Which text of the field the statement wants. None if it makes no text of it."""
     names, uses = {name.lower()}, set[Use]()
     count = 0
@@ -62,7 +67,7 @@ def wanted_text(tree: Node, name: str) -> Literal["stored", "iso"] | None:
                     node, parents = parents[-1], parents[:-1]
                 if node.get("alias"):
                     names.add(node["alias"].lower())
-                uses.update(_uses(parents))
+                uses.update(_uses(parents, kind))
     if "stored" in uses or uses == {"text"}:
         return "stored"
     return "iso" if uses - {"time"} else None
@@ -92,7 +97,7 @@ def _operation(node: Node) -> str:
     return str(node.get("function_name", "")).lower() or str(node.get("type"))
 
 
-def _uses(parents: tuple[Node, ...]) -> Iterator[Use]:
+def _uses(parents: tuple[Node, ...], kind: str) -> Iterator[Use]:
     parent = parents[-1]
     if (target := _cast_target(parent)) == "interval":
         yield "stored"
@@ -100,12 +105,12 @@ def _uses(parents: tuple[Node, ...]) -> Iterator[Use]:
         if any(_cast_target(one).startswith(("date", "timestamp")) for one in parents):
             yield "iso"
         else:
-            yield from _text_uses(parents[-2] if target else parent)
+            yield from _text_uses(parents[-2] if target else parent, kind)
     elif _operation(parent) not in ("SELECT_NODE", *_INDIFFERENT):
         yield "time"
 
 
-def _text_uses(user: Node) -> Iterator[Use]:
+def _text_uses(user: Node, kind: str) -> Iterator[Use]:
     """From the constants of the expression that takes the text."""
     operation = _operation(user)
     constants = [_constant(one) for one in _operands(user) if operation not in _TO_TEXT]
@@ -118,11 +123,9 @@ def _text_uses(user: Node) -> Iterator[Use]:
         if "regexp" in operation:
             yield "stored" if "/" in texts[0] else "iso" if "-" in texts[0] else "text"
         else:
-            is_pattern = "~~" in operation or "like" in operation
-            start = "%" * (operation in _SEARCHING)
-            yield (
-                "iso" if _fits_iso(texts[0] if is_pattern else f"{start}{texts[0]}%") else "stored"
-            )
+            is_whole = "~~" in operation or "like" in operation or operation in _EQUALITIES
+            pattern = texts[0] if is_whole else f"{'%' * (operation in _SEARCHING)}{texts[0]}%"
+            yield "iso" if _fits_iso(pattern, kind) else "stored"
     else:
         yield "text"
 
@@ -146,7 +149,9 @@ def _constant(node: Node) -> str | int | None:
     return None
 
 
-def _fits_iso(pattern: str) -> bool:
+def _fits_iso(pattern: str, kind: str) -> bool:
     """Whether a pattern of LIKE can match a date or a time as DuckDB spells it."""
     shape = re.sub(r"\d", "9", pattern).replace("%", "*").replace("_", "?")
-    return not re.match("[3-9]", pattern) and any(fnmatchcase(one, shape) for one in _ISO_SHAPES)
+    shape = re.sub(r"(?<=:99)\.9*", "", shape)  # A fraction of a second is optional.
+    fits = any(fnmatchcase(one, shape) for one in _ISO_SHAPES[kind])
+    return fits and not re.match("[3-9]", pattern)  # No year or hour begins so.

@@ -20,6 +20,7 @@ import pytest
 from flowlog.client.topics import NewTopic, create_topic
 from tests.docs.blocks import DOCS
 from tests.frames.logs import cluster_of, declare, write
+from tests.sql import asking
 from tests.upgrade.releases import THIRD, TREE, python
 
 pytestmark = pytest.mark.thorough
@@ -38,6 +39,22 @@ for arguments in json.load(sys.stdin):
         code = main(arguments)
     results.append([int(code), *(one.buffer.getvalue().decode() for one in (out, err))])
 print(json.dumps(results))
+"""
+ASK_ALL = """
+import json, runpy, sys
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
+from flowlog.errors import FlowlogError
+
+answers = []
+with runpy.run_path(sys.argv[1])["asking"](Cluster(ClientSettings(sys.argv[2], {}))) as ask:
+    for text in json.load(sys.stdin):
+        try:
+            answers.append(repr(ask(text)))
+        except FlowlogError as error:
+            assert error.code == "SQL_ERROR", error
+            answers.append(None)
+print(json.dumps(answers))
 """
 
 
@@ -254,29 +271,34 @@ def test_statements_give_the_same_answers(flowlog_broker, tmp_path):
     cases = [
         ("plain", "us_day", OF_TEXT[0]),
         ("plain", "took", OF_TEXT[2]),
+        ("plain", "day_or_local", OF_TEXT[1]),
         *rng.sample(cases, min(len(cases), 20 * EXAMPLES)),
     ]
     texts = [
         form.format(t=topic, f=name, text=rows[0][name], start=str(rows[0][name])[:3])
         for topic, name, form in cases
     ]
-    commands = [["sql", "-o", "csv", text] for text in texts]
-    results = [run_all(release, flowlog_broker, commands, tmp_path) for release in RELEASES]
+    arguments = "-c", ASK_ALL, asking.__file__, flowlog_broker.bootstrap
+    results = [
+        json.loads(python(release, *arguments, input=json.dumps(texts), cwd=tmp_path))
+        for release in RELEASES
+    ]
     differences = []
-    for (topic, name, form), text, *answers in zip(cases, texts, *results, strict=True):
-        third, fourth, now = (None if code else out for code, out, _ in answers)
+    for (topic, name, form), text, third, fourth, now in zip(cases, texts, *results, strict=True):
         is_declared = topic == "declared" and name in DECLARED_TYPES
         is_respelled = topic == "plain" and name in RESPELLED
-        details = text, *(str(one)[:70] for one in (third, fourth, now)), answers[-1][2][:200]
+        details = text, *(str(one)[:70] for one in (third, fourth, now))
         if now != third:
             kind = None
-            if now == fourth is not None and is_declared:
+            if now == fourth is not None and third is None and form in OF_TEXT:
+                kind = "A statement that needs the text still runs"
+            elif now == fourth is not None and is_declared:
                 kind = "a declared decimal, duration, UUID"
-            elif now == fourth is not None and is_respelled and (form in OF_VALUES or not third):
+            elif now == fourth is not None and is_respelled and form in OF_VALUES:
                 kind = "a decimal, a date, a time"
             differences.append((THIRD, kind, details))
         if now != fourth:
             is_mended = now == third is not None and (form in OF_TEXT or fourth is None)
             differences.append((FOURTH, "the text of a date" if is_mended else None, details))
-    print(len(texts), "statements,", sum(not code for code, _, _ in results[-1]), "answered")
+    print(len(texts), "statements,", sum(map(bool, results[-1])), "answered")
     check_kinds(differences)
