@@ -120,9 +120,9 @@ class CsvConverter:
                     f"{shown_cell(self._table, at, text)} is taken for a {kind}, and written as"
                     f" {value}; {keep} keeps the text"
                 )
-            if text := writer.reader.short_year:
+            if short := writer.reader.short_year:
                 yield (
-                    f"{shown_cell(self._table, writer.column.at, text)} has no century; such years"
+                    f"{shown_cell(self._table, writer.column.at, short)} has no century; such years"
                     " are read as 1969 to 2068"
                 )
 

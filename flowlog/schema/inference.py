@@ -163,8 +163,8 @@ class TypeFinder:
         for cell, count in counts.items():
             if self.is_text_for_good:
                 return
-            if category := self._known_times.get(cell):
-                self._counts[category] += count
+            if known := self._known_times.get(cell):
+                self._counts[known] += count
             elif (text := cell.strip()) not in MISSING:
                 for category in self._categories(text, is_cell=True):
                     if category not in self._examples:
