@@ -145,7 +145,7 @@ class CsvTable:
 
     def warnings(self, *, knows_names: bool = False) -> Iterator[str]:
         """What was assumed about the names. `knows_names`: the user has named one of the columns."""
-        if self._may_be_data and not knows_names:
+        if self._may_be_data and self.names and not knows_names:
             yield (
                 f"line {self.header_line} is taken for the names of the columns"
                 f" ({shortened(', '.join(self.written_names), _SHOWN_CHARACTERS)}); if it is data,"
