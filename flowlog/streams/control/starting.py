@@ -41,13 +41,14 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
         inventory = _inventory(admin, topology)
     for problem in problems(topology, inventory):  # An app that is refused changes nothing.
         raise problem
+    checked = inventory
     if inventory.has_first_format:
         upgrade(admin, topology)
         inventory = _inventory(admin, topology)
     elif not inventory.positions and _start_without_commits(admin, topology, inventory):
         inventory = _inventory(admin, topology)
     for problem in chain(
-        problems(topology, inventory),
+        () if inventory is checked else problems(topology, inventory),
         foreign_offsets(admin, topology, inventory),
         stranded_records(admin, topology, inventory),
         returned_sinks(admin, topology, inventory),
