@@ -289,3 +289,26 @@ def test_windows_of_different_functions_are_not_joined() -> None:
 def test_windows_that_make_no_sense_are_refused(make: Any) -> None:
     with pytest.raises(ConfigError):
         make()
+
+
+@pytest.mark.parametrize("shop_count", [1, 20])
+@pytest.mark.parametrize("has_by", [False, True])
+def test_open_days_are_written_after_a_repartition(has_by, shop_count):
+    app = fl.App("shops")
+    sales = app.topic("sales", key=str, value=str)
+    day = fl.calendar("day", tz="UTC")
+
+    @app.table(sales, window=day, emit="close", **{"by": lambda shop: shop} if has_by else {})
+    def days(seen: list[str], shop: str) -> list[str]:
+        return [*seen, shop]
+
+    days.to("days")
+    shops = [f"shop {number}" for number in range(shop_count)]
+    with app.test(partitions=2) as t:
+        for shop in shops:
+            t.send(sales, shop, key=shop)
+        t.deploy(app, partitions=4)
+        t.advance("2d")
+        for number in range(16):
+            t.send(sales, f"later {number}", key=f"later {number}")
+        assert sorted(one.value for one in t.read("days")) == [[shop] for shop in sorted(shops)]

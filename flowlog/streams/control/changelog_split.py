@@ -29,7 +29,7 @@ def fitting_partitioners(
 ) -> list[KeyPartitioner]:
     """The candidates that would have put all these rows of a changelog into their partition."""
     rows = {message.key() for message in messages if message.value() is not None}
-    keys = _keys_of(node, rows)
+    keys = _keys_of(node, [row for row in rows if not node.is_of_partition(row)])
     own = {message.partition() for message in islice(messages, 1)}
     return [one for one in candidates if own.issuperset(partitions_by(one, keys, partition_count))]
 
@@ -54,6 +54,11 @@ def split_partition(
     transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, [(SPLIT_HEADER, b"")], None))
     for latest, read_count in row_batches(admin, part, offsets):
         moves: dict[int, list[OutRow]] = {number: [] for number in children[1:]}
+        for row in [row for row in latest if node.is_of_partition(row)]:
+            message = latest.pop(row)
+            for number in moves:
+                copy = row, message.value(), message.timestamp()[1], None, None
+                transaction.write(Partition(part.topic, number), copy)
         homes = partitions_by(place, _keys_of(node, latest), count)
         for (row, message), rows in zip(latest.items(), map(moves.get, homes), strict=True):
             if rows is not None:  # Otherwise the row stays, or an earlier split has moved it.

@@ -256,7 +256,7 @@ class StateCheck:
         Raises:
             StateError: STATE_TYPE_CHANGED.
         """
-        for _, stored in store.scan(b"", None):
+        for _, stored in store.scan(b"", None if node.window is None else WINDOWS_END):
             state = unpack_value(stored)[1]
             node.stored_serde(self._topology.app).decode(state)
             new = node.columns_not_in(state)

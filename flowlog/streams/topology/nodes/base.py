@@ -29,8 +29,8 @@ from flowlog.streams.state.store import Store, prefix_end
 from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.migrations import StateMigration, chained
 from flowlog.streams.topology.topics import Topic
-from flowlog.streams.windows.keys import SPAN_BYTES, SUFFIX_BYTES
-from flowlog.streams.windows.kinds import SessionWindow, SpanWindow, WindowKind
+from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, SUFFIX_BYTES, WAITING
+from flowlog.streams.windows.kinds import CustomWindow, SessionWindow, SpanWindow, WindowKind
 from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
@@ -461,6 +461,11 @@ class StoreNode(OperatorNode):
         else:
             key = row_key[:-SUFFIX_BYTES] if is_changelog else row_key[START_BYTES:]
         return key[: -self.window_bytes or None]
+
+    def is_of_partition(self, changelog_key: bytes) -> bool:
+        """Whether a row belongs to no key, but to the whole partition: the end of a custom window."""
+        is_custom = isinstance(self.window, CustomWindow)
+        return is_custom and HIDDEN <= changelog_key[-SUFFIX_BYTES] < WAITING
 
     @property
     def has_plain_keys(self) -> bool:
