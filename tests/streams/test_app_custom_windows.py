@@ -312,3 +312,15 @@ def test_open_days_are_written_after_a_repartition(has_by, shop_count):
         for number in range(16):
             t.send(sales, f"later {number}", key=f"later {number}")
         assert sorted(one.value for one in t.read("days")) == [[shop] for shop in sorted(shops)]
+
+
+def test_an_open_window_whose_end_an_earlier_release_has_moved_away_still_closes():
+    sums = Sums(UNEVEN, emit="close")
+    with sums.app.test() as t:
+        t.send(sums.numbers, 1, key="k", timestamp=50)
+        t.crash()
+        [end] = [one.key for one in t.read_raw("app-sums-changelog") if one.value == b"100"]
+        t.send_raw("app-sums-changelog", None, key=end)
+        t.restart(wipe_state=True)
+        t.send(sums.numbers, 1, key="other", timestamp=100)
+        assert [(one.key.start, one.value) for one in t.read(sums.out)] == [(10, [100])]

@@ -8,6 +8,7 @@ from flowlog.streams.api.stream import Stream
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.serdes.serde import BYTES, INT
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.layout import Expiry, row_per_key
 from flowlog.streams.topology.nodes import OperatorNode, StoreNode
 from flowlog.streams.topology.wiring import wiring
 
@@ -62,6 +63,9 @@ class DelayNode(StoreNode):
 
     def wiring(self, delay_ms):
         yield f"a delay of {self.delay_ms} ms"
+
+    def declare_rows(self):
+        return row_per_key(Expiry.WHEN_DUE)
 
     def build(self, context):
         return Delay(context.stores[self.name], self.delay_ms)

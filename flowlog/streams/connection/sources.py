@@ -17,9 +17,8 @@ from flowlog.streams.state.entry import pack_value
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, STALE_AFTER_MS
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
-from flowlog.streams.windows.keys import WINDOWS_END, split_span_store_key, split_store_key
+from flowlog.streams.windows.keys import split_span_store_key, split_store_key
 from flowlog.streams.windows.kinds import SpanWindow
-from flowlog.streams.windows.stored import restored_key
 
 from .connection import Connection, Start
 from .feed_guard import FeedGuard
@@ -103,7 +102,7 @@ class TableChanges:
         self.topic = connection.topology.changelog_of(node)
         self._node = node
         self._window = window_of(node)
-        self._head = node.stored_key(b"")
+        self._layout = node.layout
         self._after = after
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
@@ -146,13 +145,14 @@ class TableChanges:
         """The row in a record of a chunk."""
         key, state, at_ms, window = record.key, record.value, record.timestamp_ms, self._window
         assert key is not None, record
+        row_key = self._layout.row_key_of_changelog(key)
         if window is None:
             value = None if state is None else self._node.stored_value(pack_value(0, state))[1]
-            return Change(key[len(self._head) :], value, at_ms, None)
+            return Change(self._layout.emitted_key(row_key), value, at_ms, None)
         if isinstance(window, SpanWindow):
-            start_ms, end_ms, key = split_span_store_key(restored_key(window)(key))
+            start_ms, end_ms, key = split_span_store_key(row_key)
         else:
-            start_ms, key = split_store_key(restored_key(window)(key))
+            start_ms, key = split_store_key(row_key)
             end_ms = window.end_of(start_ms)
         value = None if state is None else self._node.result_of(state)
         return Change(key, value, at_ms, (start_ms, end_ms))
@@ -182,9 +182,7 @@ class TableChanges:
         """A changelog also has its operator's own entries."""
         if key is None or key == INPUTS_KEY:
             return False
-        if self._window is None:
-            return key.startswith(self._head)
-        return restored_key(self._window)(key) < WINDOWS_END
+        return self._layout.main.has(self._layout.row_key_of_changelog(key))
 
 
 def offsets_of(topic: str, offsets: list[int]) -> Offsets:

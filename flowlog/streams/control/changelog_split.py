@@ -1,5 +1,7 @@
 """Moves the rows of a changelog's partition to the partitions that now have their keys.
 
+Each of them gets a copy of the rows that belong to the whole partition.
+
 It holds one batch at a time. Records are copied in their order, deletes included, so each key ends with
 its last value. The old partition gets a delete for each, which also cleans the local stores and standbys.
 """
@@ -14,6 +16,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.operators.decider import moved_snapshot
 from flowlog.streams.partitioner import KeyPartitioner, partitions_by
 from flowlog.streams.ports import Admin, AdminTransaction, OutRow
+from flowlog.streams.state.layout import PARTITION
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
@@ -29,7 +32,7 @@ def fitting_partitioners(
 ) -> list[KeyPartitioner]:
     """The candidates that would have put all these rows of a changelog into their partition."""
     rows = {message.key() for message in messages if message.value() is not None}
-    keys = _keys_of(node, [row for row in rows if not node.is_of_partition(row)])
+    keys = [key for key in node.layout.owners_in_changelog(rows) if key is not PARTITION]
     own = {message.partition() for message in islice(messages, 1)}
     return [one for one in candidates if own.issuperset(partitions_by(one, keys, partition_count))]
 
@@ -54,15 +57,14 @@ def split_partition(
     transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, [(SPLIT_HEADER, b"")], None))
     for latest, read_count in row_batches(admin, part, offsets):
         moves: dict[int, list[OutRow]] = {number: [] for number in children[1:]}
-        for row in [row for row in latest if node.is_of_partition(row)]:
-            message = latest.pop(row)
-            for number in moves:
-                copy = row, message.value(), message.timestamp()[1], None, None
-                transaction.write(Partition(part.topic, number), copy)
-        homes = partitions_by(place, _keys_of(node, latest), count)
-        for (row, message), rows in zip(latest.items(), map(moves.get, homes), strict=True):
-            if rows is not None:  # Otherwise the row stays, or an earlier split has moved it.
-                rows.append((row, message.value(), message.timestamp()[1], None, None))
+        owners = node.layout.owners_in_changelog(latest)
+        homes = partitions_by(place, [key or b"" for key in owners], count)
+        for (row, message), key, home in zip(latest.items(), owners, homes, strict=True):
+            if key is PARTITION:
+                for number in moves:
+                    transaction.write(Partition(part.topic, number), _copy(row, message))
+            elif home in moves:  # Otherwise the row stays, or an earlier split has moved it.
+                moves[home].append(_copy(row, message))
         for number, rows in moves.items():
             if node.replays:
                 ids = Partition(topology.changelog_of(node.side_stores[0]), number)
@@ -72,8 +74,8 @@ def split_partition(
         on_batch(read_count)
 
 
-def _keys_of(node: StoreNode, rows: Collection[bytes]) -> Collection[bytes]:
-    return rows if node.has_plain_keys else [node.key_of_row(x, is_changelog=True) for x in rows]
+def _copy(row: bytes, message: Any) -> OutRow:
+    return row, message.value(), message.timestamp()[1], None, None
 
 
 def _moved_snapshots(

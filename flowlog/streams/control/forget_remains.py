@@ -10,6 +10,7 @@ from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
 from flowlog.streams.durations import to_text
 from flowlog.streams.operators.sealed_events import ERA
 from flowlog.streams.ports import Admin
+from flowlog.streams.state.layout import Retention
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.key_lineage import steps_before
@@ -91,7 +92,7 @@ def _topics(
         elif topic in existing:
             yield kind, topic, kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
     for node in affected:
-        if node.window or node.window_of_rows:
+        if isinstance(node.layout.main.expiry, Retention):
             yield from (
                 ("expired windows", topic, f"and its sinks, {_BY_HAND}")
                 for topic in output_topics(node)

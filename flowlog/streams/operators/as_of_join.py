@@ -27,6 +27,7 @@ from typing import Any, Final
 
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
 
 from .operator import Operator
@@ -37,6 +38,11 @@ _VERSIONS: Final = struct.Struct(">cI")
 _TIME: Final = struct.Struct(">q")
 _DELETED: Final = b"-"
 _time_of: Final = itemgetter(0)
+
+AS_OF_LAYOUT: Final = StoreLayout(
+    RowKind("version", lambda at: at[_VERSIONS.size : -_TIME.size], Expiry.NEVER, b"v", b"w"),
+    others=(RowKind("waiting record", KeyAfter(_RECORD.size), Expiry.WHEN_DUE, b"r", b"s"),),
+)
 
 Version = tuple[int, bytes]
 """The time in ms from which the version is valid, and its stored form."""
@@ -197,9 +203,3 @@ class AsOfJoin(Operator):
 
 def _version_key(key: bytes, timestamp_ms: int) -> bytes:
     return _VERSIONS.pack(b"v", len(key)) + key + _TIME.pack(timestamp_ms)
-
-
-def key_in_row(stored_key: bytes) -> bytes:
-    """The record key in the stored key of a waiting record or of a version."""
-    is_record = stored_key.startswith(b"r")
-    return stored_key[_RECORD.size :] if is_record else stored_key[_VERSIONS.size : -_TIME.size]

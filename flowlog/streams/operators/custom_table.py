@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
 from flowlog.streams.errors import StateError
@@ -25,6 +26,7 @@ from flowlog.streams.windows.keys import (
     unflagged,
 )
 from flowlog.streams.windows.kinds import CustomWindow, TumblingWindow
+from flowlog.streams.windows.stored import stored_starts
 
 from .fold import Fold
 from .rows import LEFT, Row
@@ -48,6 +50,9 @@ class CustomTable(WindowTable):
         self._unwritten: set[int] = set()
         for start_ms, end_ms in self._ends.items():
             _check_unchanged(fold.name, window, start_ms, end_ms)
+        for start_ms in set(stored_starts(store)).difference(self._ends):
+            with suppress(Exception):  # A repartition by 0.2.0 took the end away.
+                self._note(start_ms, window.end_of(start_ms))
         # Windows expire as if all were of the longest size.
         longest = TumblingWindow(window.size_ms, window.grace_ms, window.retention_ms)
         super().__init__(store, serde, fold, longest, **options)

@@ -32,6 +32,7 @@ from flowlog.streams.state.entry import (
     pack_value,
     unpack_value,
 )
+from flowlog.streams.state.layout import Expiry, StoreLayout, prefixed_rows
 from flowlog.streams.state.store import Store, prefix_end
 
 from .operator import Operator, Table
@@ -336,6 +337,11 @@ class ForeignKeyResults(Table):
 
 _NO_RESULT: Final = b"\0"
 _RESULT: Final = b"\1"
+
+RESULTS_LAYOUT: Final = StoreLayout(
+    prefixed_rows("result", _RESULT, Expiry.NEVER),
+    others=(prefixed_rows("version without a result", _NO_RESULT, Expiry.WHEN_DUE),),
+)
 
 
 def result_key(key: bytes) -> bytes:

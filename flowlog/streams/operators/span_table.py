@@ -7,7 +7,6 @@ as a start and an end each. Their states are in a bounded cache, and in the stor
 from __future__ import annotations
 
 import heapq
-import struct
 from collections import deque
 from collections.abc import Iterator
 from itertools import count
@@ -30,7 +29,9 @@ from flowlog.streams.windows.keys import (
     HIDDEN_END,
     WAITING,
     WINDOWS_END,
+    emitted_keys_in,
     flagged,
+    pack_emitted_keys,
     pack_start,
     span_changelog_key_of_store,
     span_store_key,
@@ -45,8 +46,6 @@ from .windowed import Waiting, WindowedFold
 
 IN_STORE: Final = Unset()
 """The state of a window that is not in the cache."""
-
-_LENGTH: Final = struct.Struct(">I")
 
 
 class Span(Entry):
@@ -265,7 +264,7 @@ class SpanTable(WindowedFold):
         notes: dict[bytes, tuple[int, bytes]] = {}
         for span, since_ms in self._waiting.items():
             key = flagged(span_store_key(span.key, span.start_ms, span.end_ms), WAITING)
-            emitted_before = b"".join(_LENGTH.pack(len(old)) + old for old in span.emitted_before)
+            emitted_before = pack_emitted_keys(span.emitted_before)
             if key in notes:  # one was deleted by its fold, and another came in its place
                 other_ms, other = notes[key]
                 since_ms, emitted_before = min(other_ms, since_ms), other + emitted_before
@@ -328,12 +327,3 @@ class SpanTable(WindowedFold):
 
 def _by_end(span: Span) -> tuple[int, bytes, int]:
     return span.end_ms, span.key, span.start_ms
-
-
-def emitted_keys_in(note: bytes) -> Iterator[bytes]:
-    """The keys under which a waiting window was last emitted."""
-    at = 0
-    while at < len(note):
-        (length,) = _LENGTH.unpack_from(note, at)
-        at += _LENGTH.size + length
-        yield note[at - length : at]

@@ -72,4 +72,4 @@ class IndexEntries:
         return b"" if found is None else found[0][len(self._head) :]
 
     def _shown(self, row_key: bytes) -> str:
-        return repr(self._node.key_of_row(row_key).decode(errors="replace")[:100])
+        return repr((self._node.layout.owner_of(row_key) or b"").decode(errors="replace")[:100])

@@ -19,7 +19,6 @@ from flowlog.streams.state.entry import pack_timestamp, unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
-from flowlog.streams.windows.stored import restored_key
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 
@@ -74,8 +73,7 @@ class Restoring:
         self._store = store
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
-        window = node.window
-        self._key_of = None if window is None else restored_key(window)
+        self._key_form = node.layout.changelog
 
     def apply(self, messages: Sequence[Any]) -> None:
         """Write a batch of changelog records to the store."""
@@ -85,8 +83,8 @@ class Restoring:
         rows.pop(None, None)
         if (inputs := rows.pop(INPUTS_KEY, None)) is not None:
             self._inputs = decode_inputs(unpack_value(inputs)[1])
-        if self._key_of is not None:
-            rows = dict(zip(map(self._key_of, rows), rows.values(), strict=True))
+        if self._key_form is not None:
+            rows = dict(zip(map(self._key_form.to_store, rows), rows.values(), strict=True))
         self._store.write(rows.items(), self._position(messages[-1].offset() + 1))
 
     def finish(self, end_offset: int, now_ms: int) -> None:

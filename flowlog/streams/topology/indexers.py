@@ -15,8 +15,7 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.serdes.typed_json import strict_form, types_in
 from flowlog.streams.state.entry import TIMESTAMP_BYTES
 from flowlog.streams.state.index_values import encode_each
-from flowlog.streams.state.store import prefix_end
-from flowlog.streams.windows.keys import WINDOWS_END, split_store_key
+from flowlog.streams.windows.keys import split_store_key
 
 from .code_digest import CodeDigest
 from .indexes import TableIndex, declared_type
@@ -33,8 +32,7 @@ class TableIndexer:
     def __init__(self, node: StoreNode, index: TableIndex) -> None:
         self._node, self._index = node, index
         self._decode = node.result_serde.decode
-        self.begin = node.stored_key(b"")
-        self.end = prefix_end(self.begin) if node.window is None else WINDOWS_END
+        self.begin, self.end = node.layout.main.begin, node.layout.main.end
 
     @cached_property
     def id(self) -> bytes:

@@ -19,11 +19,13 @@ sort in this order.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 _START: Final = struct.Struct(">q")
 _SUFFIX: Final = struct.Struct(">qi")
 _SPAN: Final = struct.Struct(">qq")
+_LENGTH: Final = struct.Struct(">I")
 START_BYTES: Final = _START.size
 SUFFIX_BYTES: Final = _SUFFIX.size
 SPAN_BYTES: Final = _SPAN.size
@@ -93,3 +95,17 @@ def flagged(stored: bytes, flag: int) -> bytes:
 def unflagged(stored: bytes) -> bytes:
     """The key of the window itself."""
     return bytes([stored[0] & (HIDDEN - 1)]) + stored[1:]
+
+
+def pack_emitted_keys(keys: Iterable[bytes]) -> bytes:
+    """The value of a waiting window's entry: the keys under which it was last emitted."""
+    return b"".join(_LENGTH.pack(len(key)) + key for key in keys)
+
+
+def emitted_keys_in(note: bytes) -> Iterator[bytes]:
+    """The reverse of `pack_emitted_keys`."""
+    at = 0
+    while at < len(note):
+        (length,) = _LENGTH.unpack_from(note, at)
+        at += _LENGTH.size + length
+        yield note[at - length : at]

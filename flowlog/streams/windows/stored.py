@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,11 +12,9 @@ from flowlog.streams.state.store import StoreReader
 from .keys import (
     WINDOWS_END,
     pack_start,
-    span_store_key_of_changelog,
     split_span_store_key,
     split_store_key,
     store_key,
-    store_key_of_changelog,
 )
 from .kinds import SpanWindow, WindowKind
 
@@ -34,13 +32,6 @@ class StoredWindow:
     value: bytes
     timestamp_ms: int
     is_closed: bool
-
-
-def restored_key(window: WindowKind) -> Callable[[bytes], bytes]:
-    """The function from a key in the changelog to the one in the store."""
-    if isinstance(window, SpanWindow):
-        return span_store_key_of_changelog
-    return store_key_of_changelog
 
 
 def find_windows(
@@ -103,6 +94,19 @@ def window_at(window: WindowKind, at: bytes, stored: bytes, time_ms: int) -> Sto
     return _read(window, key, start_ms, end_ms, stored, time_ms)
 
 
+def is_closed(window: WindowKind, at: bytes, time_ms: int) -> bool:
+    """Whether the window with this store key takes no more records at a stream time."""
+    first_ms, _ = split_store_key(at)
+    end_ms = first_ms if isinstance(window, SpanWindow) else window.end_of(first_ms)
+    return _is_past(window, end_ms, time_ms)
+
+
+def _is_past(window: WindowKind, end_ms: int, time_ms: int) -> bool:
+    if isinstance(window, SpanWindow):
+        return end_ms + window.wait_ms < time_ms
+    return end_ms + window.grace_ms <= time_ms
+
+
 def stored_starts(store: StoreReader) -> Iterator[int]:
     """The starts of the windows in a store, in order, without reading all their keys."""
     begin = pack_start(0)
@@ -115,9 +119,7 @@ def stored_starts(store: StoreReader) -> Iterator[int]:
 def _read(
     window: WindowKind, key: bytes, start_ms: int, end_ms: int, stored: bytes, time_ms: int
 ) -> StoredWindow:
-    if isinstance(window, SpanWindow):
-        is_closed = end_ms + window.wait_ms < time_ms
-    else:
-        is_closed = end_ms + window.grace_ms <= time_ms
     timestamp_ms, value = unpack_value(stored)
-    return StoredWindow(key, start_ms, end_ms, value, timestamp_ms, is_closed)
+    return StoredWindow(
+        key, start_ms, end_ms, value, timestamp_ms, _is_past(window, end_ms, time_ms)
+    )

@@ -32,7 +32,8 @@ from flowlog.streams.windows.kinds import (
     TumblingWindow,
     WindowKind,
 )
-from flowlog.streams.windows.stored import find_windows, restored_key
+from flowlog.streams.windows.layout import window_layout
+from flowlog.streams.windows.stored import find_windows
 
 Window = tuple[str, int, int]
 """Key, start and end in ms."""
@@ -295,7 +296,7 @@ class Driven:
         assert self.table.dirty_count() == 0
         self.unwritten = flushed.changes
         self.stream_time_ms = stream_time_ms
-        key_of = restored_key(self.kind)
+        key_of = window_layout(self.kind).row_key_of_changelog
         for key, value, timestamp_ms in flushed.changelog:
             if value is None:
                 self.restored.pop(key_of(key), None)

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.schedule import Schedule
-from flowlog.streams.operators.span_table import emitted_keys_in
 from flowlog.streams.records import Tombstone
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.layout import StoreLayout
+from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import RowCursor
 from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.windows.keys import HIDDEN_END, WINDOWS_END, unflagged
 
 from .job import IsOver
-from .scans import RowScan, StoredRows
+from .scans import RowScan
 
 
 class RowSearch:
@@ -30,16 +29,23 @@ class RowSearch:
         for node in task.sub_topology.stores:
             keys = keys_by_step.get(node.served_step.name)
             if keys and type(task.pipeline.stage_of(node).operator) is not Operator:
-                self.found[node] = sorted(keys) if node.has_plain_keys else []
-                if not node.has_plain_keys:
-                    self._scans.append((node, RowScan(task.stores[node.name], RowCursor())))
+                self._begin(node, task.stores[node.name], sorted(keys))
+
+    def _begin(self, node: StoreNode, store: Store, keys: Sequence[bytes]) -> None:
+        self.found[node] = []
+        for kind in node.layout.kinds:
+            if (row_keys := node.layout.row_keys_of(kind, keys)) is not None:
+                self.found[node] += row_keys
+            else:
+                self._scans.append((node, RowScan(store, RowCursor(), kind.begin, kind.end)))
 
     def advance(self, is_over: IsOver) -> bool:
         """Search for a while; return whether the search is complete."""
         while self._scans:
             node, scan = self._scans[0]
             keys = self.keys_by_step[node.served_step.name]
-            self.found[node] += (at for at, _ in scan.batch(is_over) if node.key_of_row(at) in keys)
+            owner_of = node.layout.owner_of
+            self.found[node] += (at for at, _ in scan.batch(is_over) if owner_of(at) in keys)
             if scan.is_done:
                 self._scans.popleft()
             elif is_over():
@@ -65,18 +71,13 @@ def erase_rows(task: Task, search: RowSearch) -> None:
                 continue
         if rows:
             time_ms = max(1, task.stream_time_ms)
-            stage.erase(rows.keys(), time_ms)
-            if node.window is not None and node.children:
-                emitted = _emitted_windows(StoredRows(node, store), rows)
-                deletes = [(key, Tombstone, time_ms, None, None) for key in sorted(set(emitted))]
+            stage.erase(rows.keys(), node.layout, time_ms)
+            if node.children and (emitted := sorted(set(_emitted_keys(node.layout, rows)))):
+                deletes = [(key, Tombstone, time_ms, None, None) for key in emitted]
                 task.bind_rows(node, node.children)(deletes)
 
 
-def _emitted_windows(table: StoredRows, rows: Mapping[bytes, bytes]) -> Iterator[bytes]:
-    """The keys under which the outputs may have these windows."""
+def _emitted_keys(layout: StoreLayout, rows: Mapping[bytes, bytes]) -> Iterator[bytes]:
     for at, stored in rows.items():
-        if at < WINDOWS_END:
-            yield table.emitted_key(at)
-        elif at >= HIDDEN_END:  # A change waits, perhaps a delete or the growth of a session.
-            yield table.emitted_key(unflagged(at))
-            yield from emitted_keys_in(unpack_value(stored)[1])
+        if (keys_of := layout.kind_of(at).emitted_keys) is not None:
+            yield from keys_of(at, stored)

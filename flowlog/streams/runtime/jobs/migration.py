@@ -23,15 +23,6 @@ from flowlog.streams.stored.positions import RowWalk, TaskPosition
 from flowlog.streams.topology.migrations import migrating_decoder
 from flowlog.streams.topology.nodes import Node, StoreNode, UserStateNode
 from flowlog.streams.topology.row_paths import following_tables, stores_behind, target_name
-from flowlog.streams.windows.keys import (
-    HIDDEN_END,
-    SPAN_BYTES,
-    START_BYTES,
-    WINDOWS_END,
-    changelog_key_of_store,
-    span_changelog_key_of_store,
-)
-from flowlog.streams.windows.kinds import SpanWindow
 
 from .barrier import Positions
 from .job import IsOver, Job, Need
@@ -102,22 +93,22 @@ class RowWalks(Share):
         first = [one.id for one in node.migrations].index(walk.migration)
         decode = migrating_decoder(node.name, node.migrations[first:])
         encode = node.stored_serde(task.app).encode
-        end, head_bytes, changelog_key = _layout(node)
-        scan = scan or RowScan(task.stores[node.name], walk.cursor, end=end)
+        layout = node.layout
+        scan = scan or RowScan(task.stores[node.name], walk.cursor, *layout.states)
 
         def convert(rows: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
             try:
                 return list(map(encode, decode([stored[TIMESTAMP_BYTES:] for _, stored in rows])))
             except Exception as error:
                 if len(rows) == 1:
-                    raise _failure(node.name, rows[0][0][head_bytes:], error) from error
+                    raise _failure(node.name, layout.owner_of(rows[0][0]) or b"", error) from error
             return [convert([row])[0] for row in rows]  # This finds the row that fails.
 
         for rows in scan.chunks(is_over):
             states, keys = convert(rows), [key for key, _ in rows]
             times = [stored[:TIMESTAMP_BYTES] for _, stored in rows]
             flushed.changes += zip(keys, map(add, times, states), strict=True)
-            logged = keys if node.window is None else map(changelog_key, keys)
+            logged = keys if layout.changelog is None else map(layout.changelog.from_store, keys)
             flushed.changelog += zip(logged, states, unpack_timestamps(times), strict=True)
         task.pipeline.migrated[node.name] = flushed
         return scan
@@ -189,12 +180,3 @@ def _failure(table: str, key: bytes, error: Exception) -> StateError:
         code="MIGRATION_FAILED",
         hint="no row is lost: correct the function, and start the worker again",
     )
-
-
-def _layout(node: StoreNode) -> tuple[bytes | None, int, Callable[[bytes], bytes]]:
-    """Where a store's states end, how many bytes precede the user's key, and the key in the changelog."""
-    if node.window is None:
-        return None, 0, bytes
-    if isinstance(node.window, SpanWindow):
-        return HIDDEN_END, SPAN_BYTES, span_changelog_key_of_store
-    return WINDOWS_END, START_BYTES, changelog_key_of_store

@@ -239,8 +239,8 @@ class TaskResync:
             share.progress, self._scan = ResyncProgress(number, step, scan.cursor.head), scan
 
     def _is_gone(self, rows: StoredRows, key: bytes) -> bool:
-        at = rows.store_key(key)
-        if self._store.get(at) is not None or rows.may_have_expired(key):
+        at = self._node.layout.row_key_of_emitted(key)
+        if self._store.get(at) is not None or rows.may_have_expired(at):
             return False
         if self._closed_at_ms is not None and rows.is_held_back(at, self._closed_at_ms):
             return False  # It was never written.
@@ -259,6 +259,6 @@ class TaskResync:
         earlier = self.request.earlier
         if self._scratch is None or earlier is None or not earlier.is_comparable:
             return True
-        before = self._scratch.get(rows.emitted_key(at))
+        before = self._scratch.get(self._node.layout.emitted_key(at))
         state = stored[TIMESTAMP_BYTES:] if self._node.folds else self._node.stored_value(stored)[1]
         return before is None or before[TIMESTAMP_BYTES:] != state

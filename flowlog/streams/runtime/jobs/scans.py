@@ -8,19 +8,10 @@ from itertools import chain, islice
 from typing import Final
 
 from flowlog.streams.state.entry import Update
-from flowlog.streams.state.store import Store, prefix_end
+from flowlog.streams.state.layout import Retention
+from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import RowCursor
 from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.windows.keys import (
-    SPAN_BYTES,
-    START_BYTES,
-    WAITING,
-    WINDOWS_END,
-    flagged,
-    pack_start,
-    span_store_key_of_changelog,
-)
-from flowlog.streams.windows.kinds import GridWindow, SessionWindow, SlidingWindow, SpanWindow
 
 from .job import IsOver
 
@@ -74,64 +65,24 @@ class StoredRows:
 
     def __init__(self, node: StoreNode, store: Store) -> None:
         self._node, self._store = node, store
-        self._head = node.stored_key(b"")
+        self._layout = node.layout
         self._decode = bytes if node.mirrors_topic else node.result_serde.decode
         self.time_ms = store.position().stream_time_ms
 
     def scan(self, cursor: RowCursor) -> RowScan:
         """It leaves out the operator's internal entries."""
-        end = prefix_end(self._head) if self._node.window is None else WINDOWS_END
-        return RowScan(self._store, cursor, self._head, end)
+        return RowScan(self._store, cursor, self._layout.main.begin, self._layout.main.end)
 
     def update(self, at: bytes, stored: bytes) -> Update:
         """A stored row as a new one. `at` is its key in the store."""
         timestamp_ms, encoded = self._node.stored_value(stored)
-        return self.emitted_key(at), self._decode(encoded), timestamp_ms, encoded, None
-
-    def emitted_key(self, at: bytes) -> bytes:
-        match self._node.window:
-            case None:
-                return at[len(self._head) :]
-            case SessionWindow():
-                return at[SPAN_BYTES:] + at[:SPAN_BYTES]
-            case SlidingWindow():
-                return at[SPAN_BYTES:] + at[START_BYTES:SPAN_BYTES]
-        return at[START_BYTES:] + at[:START_BYTES]
-
-    def store_key(self, key: bytes) -> bytes:
-        """The reverse of `emitted_key`."""
-        window, start = self._node.window, key[-START_BYTES:]
-        match window:
-            case None:
-                return self._head + key
-            case SessionWindow():
-                return span_store_key_of_changelog(key)
-            case SlidingWindow():
-                start = pack_start(int.from_bytes(start) + window.size_ms) + start
-        return start + key[:-START_BYTES]
+        return self._layout.emitted_key(at), self._decode(encoded), timestamp_ms, encoded, None
 
     def is_held_back(self, at: bytes, time_ms: int) -> bool:
-        """Whether only the table itself may emit this window, at a later time."""
-        window = self._node.window
-        if window is not None and self._node.emits_on_close:
-            first_ms = int.from_bytes(at[:START_BYTES])
-            if isinstance(window, SpanWindow):
-                return first_ms + window.wait_ms >= time_ms
-            return window.end_of(first_ms) + window.grace_ms > time_ms
-        # When a session grows, its table deletes only the keys that it has emitted itself.
-        is_session = isinstance(window, SessionWindow)
-        return is_session and self._store.get(flagged(at, WAITING)) is not None
+        """See `StoreNode.holds_back`."""
+        return self._node.holds_back(self._store, at, time_ms)
 
-    def may_have_expired(self, key: bytes) -> bool:
-        """Whether the table may have forgotten the window at the time of this emitted key."""
-        window = self._node.window or self._node.window_of_rows
-        if window is None:
-            return False
-        time_ms = int.from_bytes(key[-START_BYTES:])
-        if isinstance(window, SessionWindow):
-            time_ms = int.from_bytes(key[-SPAN_BYTES:-START_BYTES])
-        elif isinstance(window, SlidingWindow):
-            time_ms += window.size_ms
-        elif isinstance(window, GridWindow):
-            time_ms -= time_ms % window.every_ms
-        return time_ms + window.retention_ms <= self.time_ms
+    def may_have_expired(self, at: bytes) -> bool:
+        """Whether the table may have forgotten a row with this key, without a delete."""
+        expiry = self._layout.main.expiry
+        return isinstance(expiry, Retention) and expiry.may_have_expired(at, self.time_ms)

@@ -19,10 +19,9 @@ from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.hidden_rows import WithoutRows
+from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
-from flowlog.streams.windows.keys import changelog_key_of_store, span_changelog_key_of_store
-from flowlog.streams.windows.kinds import SpanWindow
 
 from .old_records import OldRecords
 
@@ -144,18 +143,13 @@ class OperatorStage:
             count += 1
         return count
 
-    def erase(self, row_keys: Collection[bytes], time_ms: int) -> None:
+    def erase(self, row_keys: Collection[bytes], layout: StoreLayout, time_ms: int) -> None:
         """See `Operator.erase`."""
+        name, stores = self.node.name, self._context.stores
         if not self.operator.erase(row_keys, time_ms):
-            name, window, stores = self.node.name, self.node.window, self._context.stores
-            in_changelog = (
-                span_changelog_key_of_store
-                if isinstance(window, SpanWindow)
-                else changelog_key_of_store
-            )
             for key in row_keys:
                 self._erased.changes.append((key, None))
-                self._erased.changelog.append((in_changelog(key) if window else key, None, time_ms))
+                self._erased.changelog.append((layout.changelog_key(key), None, time_ms))
             self._build_on({**stores, name: WithoutRows(stores[name], row_keys)})
 
     def _build_on(self, stores: Mapping[str, Store]) -> None:

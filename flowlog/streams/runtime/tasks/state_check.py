@@ -47,7 +47,6 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId
-from flowlog.streams.windows.keys import WINDOWS_END
 
 from .first_stores import adopt_first_store
 
@@ -256,7 +255,7 @@ class StateCheck:
         Raises:
             StateError: STATE_TYPE_CHANGED.
         """
-        for _, stored in store.scan(b"", None if node.window is None else WINDOWS_END):
+        for _, stored in store.scan(*node.layout.states):
             state = unpack_value(stored)[1]
             node.stored_serde(self._topology.app).decode(state)
             new = node.columns_not_in(state)
@@ -274,7 +273,7 @@ class StateCheck:
     def _check_all_states(self, node: UserStateNode, store: Store) -> None:
         """Raises StateError, STATE_TYPE_CHANGED, unless the new type reads each of them."""
         decode = node.stored_serde(self._topology.app).decode
-        for _, stored in store.scan(b"", None if node.window is None else WINDOWS_END):
+        for _, stored in store.scan(*node.layout.states):
             decode(unpack_value(stored)[1])
 
     def _check_keys(self, node: StoreNode, store: Store, form: str) -> None:

@@ -1,11 +1,12 @@
 """What every kind of step states about itself, for the compiler and the runtime.
 
 A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It overrides the facts in
-which it differs, and `build`.
+which it differs, and `build`. One with state also has to `declare_rows`.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
@@ -25,12 +26,13 @@ from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import unpack_value
-from flowlog.streams.state.store import Store, prefix_end
+from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout, row_per_key
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.migrations import StateMigration, chained
 from flowlog.streams.topology.topics import Topic
-from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, SUFFIX_BYTES, WAITING
-from flowlog.streams.windows.kinds import CustomWindow, SessionWindow, SpanWindow, WindowKind
+from flowlog.streams.windows.keys import SPAN_BYTES
+from flowlog.streams.windows.kinds import SessionWindow, WindowKind
 from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
@@ -374,7 +376,7 @@ class OperatorNode(Node):
 
 
 @dataclass(eq=False, kw_only=True)
-class StoreNode(OperatorNode):
+class StoreNode(OperatorNode, ABC):
     """A step with a store of its own; `name` is the store's.
 
     state_key_serde: of the keys in the store, where `key_serde` may be windowed.
@@ -444,45 +446,34 @@ class StoreNode(OperatorNode):
         """Whether it holds the rows that its `served_step` had at earlier times."""
         return False
 
-    def stored_key(self, key: bytes) -> bytes:
-        """The store key for a key or a key prefix."""
-        return key
+    @abstractmethod
+    def declare_rows(self) -> StoreLayout:
+        """Every kind of row that its operator writes. Read it as `layout`."""
 
-    def key_of_row(self, row_key: bytes, *, is_changelog: bool = False) -> bytes:
-        """The record key that a row of the store, or of its changelog, belongs to.
-
-        That key has chosen the row's partition, so it includes no window. A changelog's
-        `INPUTS_KEY` is not a row.
-        """
-        if self.window is None:
-            key = self._given_key(row_key)
-        elif isinstance(self.window, SpanWindow):
-            key = row_key[:-SPAN_BYTES] if is_changelog else row_key[SPAN_BYTES:]
-        else:
-            key = row_key[:-SUFFIX_BYTES] if is_changelog else row_key[START_BYTES:]
-        return key[: -self.window_bytes or None]
-
-    def is_of_partition(self, changelog_key: bytes) -> bool:
-        """Whether a row belongs to no key, but to the whole partition: the end of a custom window."""
-        is_custom = isinstance(self.window, CustomWindow)
-        return is_custom and HIDDEN <= changelog_key[-SUFFIX_BYTES] < WAITING
+    @cached_property
+    def layout(self) -> StoreLayout:
+        """Its rows, for a compiled app."""
+        return replace(self.declare_rows(), window_bytes=self.served_step.window_bytes)
 
     @property
-    def has_plain_keys(self) -> bool:
-        """Whether `key_of_row` returns each key as it is, so that a loop over many may skip it."""
-        is_own = type(self)._given_key is StoreNode._given_key
-        return is_own and self.window is None and not self.window_bytes
+    def ttl_expiry(self) -> Expiry:
+        """For the rows that its `ttl_ms` applies to."""
+        return Expiry.NEVER if self.ttl_ms is None else Expiry.WHEN_DUE
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        """The key that the step got, from a row's key. Override it if the two differ."""
-        return row_key
+    def stored_key(self, key: bytes) -> bytes:
+        """The store key for a key or a key prefix, in a table without windows."""
+        return self.layout.main.begin + key
+
+    def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
+        """Whether only its operator may emit this row, at a later time."""
+        return False
 
     def keys_in(self, store: Store) -> Iterator[bytes]:
         """The keys in the store's order; one with several windows may come several times."""
         if self.window is not None:
             return (found.key for _, found in find_windows(store, self.window) if found is not None)
-        head = self.stored_key(b"")
-        return (at[len(head) :] for at, _ in store.scan(head, prefix_end(head)))
+        main = self.layout.main
+        return (self.layout.emitted_key(at) for at, _ in store.scan(main.begin, main.end))
 
     @property
     def stores_results(self) -> bool:
@@ -647,9 +638,10 @@ class SideStoreNode(StoreNode):
 class ScheduleNode(SideStoreNode):
     """Keeps timers, or updates that are held back."""
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        holds_updates = self.step is not None and self.step.folds
-        return row_key if holds_updates else key_of_timer(row_key)
+    def declare_rows(self) -> StoreLayout:
+        if self.served_step.folds:
+            return row_per_key(Expiry.WHEN_DUE)
+        return StoreLayout(RowKind("timer", key_of_timer, Expiry.WHEN_DUE))
 
     def build(self, context: StepContext) -> Schedule:
         return Schedule(context.stores[self.name])

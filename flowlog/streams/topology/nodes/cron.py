@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.operators.cron_clock import CronClock
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 
 from .base import Node, StoreNode
 from .step_context import StepContext
@@ -27,6 +28,9 @@ class CronNode(StoreNode):
     has_wall_timers = True
     reads_values = False
     own_delay_ms = None
+
+    def declare_rows(self) -> StoreLayout:
+        return StoreLayout(RowKind("last tick", PARTITION, Expiry.NEVER))
 
     def build(self, context: StepContext) -> Operator:
         # If the topic has been given more partitions, their tasks must not tick too.

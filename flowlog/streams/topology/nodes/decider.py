@@ -15,6 +15,7 @@ from flowlog.streams.records import Headers
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.entry import leading_key
+from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout, row_per_key
 from flowlog.streams.topology.topics import Topic
 
 from .base import SideStoreNode, UserStateNode
@@ -29,8 +30,9 @@ _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
 class CommandIdsNode(SideStoreNode):
     """Keeps the outcomes of the commands that had an id."""
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        return leading_key(row_key)
+    def declare_rows(self) -> StoreLayout:
+        """An old outcome goes only with its key's next command."""
+        return StoreLayout(RowKind("entry", leading_key, Expiry.NEVER))
 
     def build(self, context: StepContext) -> StateMaps:
         return StateMaps(context.stores[self.name], BYTES)
@@ -118,6 +120,9 @@ class DeciderNode(UserStateNode):
         yield "events"
         if self.model.secrets_topic:
             yield ERASABLE
+
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(Expiry.NEVER)
 
     def build(self, context: StepContext) -> Decider:
         raw = {n: Topic[Any, Any](n, key_serde=BYTES, value_serde=BYTES) for n in self.model.topics}

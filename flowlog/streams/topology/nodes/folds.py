@@ -31,8 +31,11 @@ from flowlog.streams.operators.window_rows import ExpiredRows
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.shapes import without_shape
+from flowlog.streams.state.layout import StoreLayout, row_per_key
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
+from flowlog.streams.windows.keys import WAITING, flagged
 from flowlog.streams.windows.kinds import (
     HoppingWindow,
     SessionWindow,
@@ -41,6 +44,8 @@ from flowlog.streams.windows.kinds import (
     WindowKind,
     window_text,
 )
+from flowlog.streams.windows.layout import rows_layout, window_layout
+from flowlog.streams.windows.stored import is_closed
 
 from .base import Node, StoreNode, UserStateNode
 from .sources import key_origins
@@ -221,6 +226,9 @@ class FoldNode(UserStateNode):
 class KeyedFoldNode(FoldNode):
     """A state per key. With `emit=fl.every()` its `schedule` keeps the updates that wait."""
 
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(self.ttl_expiry)
+
     def build(self, context: StepContext) -> Table:
         table = self._table(
             context,
@@ -273,6 +281,9 @@ class WindowRowsNode(KeyedFoldNode):
     def tables_of_rows(self) -> list[StoreNode]:
         return [table for table in self.parents if isinstance(table, StoreNode)]
 
+    def declare_rows(self) -> StoreLayout:
+        return rows_layout(self.window_of_rows)
+
     def build(self, context: StepContext) -> Table:
         return without_expired_rows(self, super().build(context), context)
 
@@ -317,6 +328,16 @@ class WindowedFoldNode(FoldNode):
         if self.emits_on_close:  # With another wait, windows would close twice or never.
             grace = to_text(self.window.grace_ms + delay_ms)
             yield f"{CLOSES_AFTER}{window_text(self.window)} with a total grace of {grace}"
+
+    def declare_rows(self) -> StoreLayout:
+        return window_layout(self.window)
+
+    def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
+        if self.emits_on_close:
+            return not is_closed(self.window, row_key, time_ms)
+        # When a session grows, its table deletes only the keys that it has emitted itself.
+        is_session = isinstance(self.window, SessionWindow)
+        return is_session and store.get(flagged(row_key, WAITING)) is not None
 
     def build(self, context: StepContext) -> Operator:
         return make_window_table(

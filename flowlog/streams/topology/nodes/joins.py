@@ -9,12 +9,12 @@ from typing import Any, Final, Literal
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.as_of_join import AsOfJoin, key_in_row
+from flowlog.streams.operators.as_of_join import AS_OF_LAYOUT, AsOfJoin
 from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
 from flowlog.streams.operators.foreign_key_join import (
+    RESULTS_LAYOUT,
     ForeignKeyResults,
     Subscriptions,
-    result_key,
     result_of,
 )
 from flowlog.streams.operators.operator import Operator, Table
@@ -25,7 +25,9 @@ from flowlog.streams.operators.table_join import TableJoin
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key
+from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
 from flowlog.streams.windows.kinds import WindowKind
+from flowlog.streams.windows.layout import rows_layout
 
 from .base import FunctionNode, Node, OperatorNode, StoreNode
 from .folds import without_expired_rows
@@ -114,8 +116,8 @@ class StreamJoinNode(FunctionNode, StoreNode):
             cache_entries=context.cache_entries,
         )
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        return leading_key(row_key)
+    def declare_rows(self) -> StoreLayout:
+        return StoreLayout(RowKind("buffered record", leading_key, Expiry.WHEN_DUE))
 
     def refusal_as_new(self, topic: str) -> StateError | None:
         if self.how == "inner" or self.keeps_versions:
@@ -140,8 +142,8 @@ class AsOfJoinNode(StreamJoinNode):
 
     keeps_versions = True
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        return key_in_row(row_key)
+    def declare_rows(self) -> StoreLayout:
+        return AS_OF_LAYOUT
 
     @property
     def derived_from(self) -> list[StoreNode]:
@@ -205,6 +207,9 @@ class TableJoinNode(StoreNode):
         expiring = [context.operator_of(table, ExpiringTable) for table in self.expiring_tables]
         lookup = super().lookup(context)
         return partial(read_at, expiring, lookup) if expiring else lookup
+
+    def declare_rows(self) -> StoreLayout:
+        return rows_layout(self.window_of_rows)
 
     def build(self, context: StepContext) -> Table:
         left, right = self.tables
@@ -274,9 +279,9 @@ class SubscriptionsNode(StoreNode):
         yield from (f'fk="{field}"' for field in fields if field)
         yield f'{self.table.name}, how="{self.how}"'
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        """The foreign key. The key of the row that refers to it follows."""
-        return leading_key(row_key)
+    def declare_rows(self) -> StoreLayout:
+        """A row belongs to the foreign key. The key of the row that refers to it follows."""
+        return StoreLayout(RowKind("subscription", leading_key, Expiry.NEVER))
 
     def build(self, context: StepContext) -> Subscriptions:
         return Subscriptions(
@@ -296,14 +301,11 @@ class ForeignKeyJoinNode(StoreNode):
 
     kind = "join"
 
-    def stored_key(self, key: bytes) -> bytes:
-        return result_key(key)
-
     def stored_value(self, stored: bytes) -> tuple[int, bytes]:
         return result_of(stored)
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        return row_key[1:]
+    def declare_rows(self) -> StoreLayout:
+        return RESULTS_LAYOUT
 
     def build(self, context: StepContext) -> ForeignKeyResults:
         store = context.stores[self.name]
@@ -326,8 +328,8 @@ class HistoryNode(StoreNode):
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         return context.operator_of(self, TableHistory).value_at
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        return row_key[TIMESTAMP_BYTES : -self.table.window_bytes or None]
+    def declare_rows(self) -> StoreLayout:
+        return StoreLayout(RowKind("replaced row", KeyAfter(TIMESTAMP_BYTES), Expiry.WHEN_DUE))
 
     def build(self, context: StepContext) -> TableHistory:
         table, serde = context.operator_of(self.table, Table), self.table.result_serde

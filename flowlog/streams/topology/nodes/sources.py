@@ -8,6 +8,7 @@ from typing import Any
 
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.source_table import EachRowTable, SourceTable
+from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
 from flowlog.streams.topology.topics import Topic
 
 from .base import Node, StoreNode
@@ -67,6 +68,9 @@ class TableSourceNode(StoreNode):
     def as_of_joins(self) -> list[Node]:
         """The joins that get every record of the topic, and not only the last one of a commit."""
         return [child for child in self.children if child.keeps_versions]
+
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(Expiry.NEVER)
 
     def build(self, context: StepContext) -> SourceTable:
         return (EachRowTable if self.emits_each_row else SourceTable)(

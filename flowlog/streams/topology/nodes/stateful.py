@@ -22,6 +22,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import leading_key
+from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
 
 from .base import FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
@@ -39,8 +40,8 @@ class StateMapNode(SideStoreNode, UserStateNode):
     def wiring(self, delay_ms: int) -> Iterator[str]:
         yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
 
-    def _given_key(self, row_key: bytes) -> bytes:
-        return leading_key(row_key)
+    def declare_rows(self) -> StoreLayout:
+        return StoreLayout(RowKind("entry", leading_key, self.ttl_expiry))
 
     def build(self, context: StepContext) -> StateMaps:
         store, serde = context.stores[self.name], self.running_serde(context)
@@ -98,6 +99,9 @@ class StatefulNode(FunctionNode, UserStateNode):
 
     def wiring(self, delay_ms: int) -> Iterator[str]:
         return key_origins(self)
+
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(self.ttl_expiry)
 
     def build(self, context: StepContext) -> StatefulStep:
         ctx, state = context.new_ctx(self.state_key_serde), State[Any]()

@@ -1,0 +1,99 @@
+"""Declares the rows of a store with windows. `keys` describes their bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.layout import (
+    PARTITION,
+    Expiry,
+    KeyAfter,
+    KeyForm,
+    Retention,
+    RowKind,
+    StoreLayout,
+    row_per_key,
+)
+
+from .keys import (
+    HIDDEN_END,
+    SPAN_BYTES,
+    START_BYTES,
+    WINDOWS_END,
+    changelog_key_of_store,
+    emitted_keys_in,
+    pack_start,
+    span_changelog_key_of_store,
+    span_store_key_of_changelog,
+    store_key_of_changelog,
+    unflagged,
+)
+from .kinds import CustomWindow, GridWindow, SessionWindow, SlidingWindow, SpanWindow, WindowKind
+
+
+def window_layout(window: WindowKind) -> StoreLayout:
+    """For a table with such windows."""
+    emitted, retention = _emitted_form(window), _retention(window)
+    if isinstance(window, SpanWindow):
+        owner = KeyAfter(SPAN_BYTES)
+        changelog = KeyForm(span_changelog_key_of_store, span_store_key_of_changelog)
+    else:
+        owner = KeyAfter(START_BYTES)
+        changelog = KeyForm(changelog_key_of_store, store_key_of_changelog)
+
+    def own_key(row_key: bytes, stored: bytes) -> Iterator[bytes]:
+        yield emitted.from_store(unflagged(row_key))
+
+    def waiting_keys(row_key: bytes, stored: bytes) -> Iterator[bytes]:
+        """The change that waits may be a delete, or the growth of a session."""
+        yield from own_key(row_key, stored)
+        yield from emitted_keys_in(unpack_value(stored)[1])
+
+    hidden = None
+    others = [RowKind("waiting change", owner, Expiry.WHEN_DUE, HIDDEN_END, None, waiting_keys)]
+    if isinstance(window, SlidingWindow):
+        hidden = RowKind("hidden window", owner, retention, WINDOWS_END, HIDDEN_END)
+    if isinstance(window, CustomWindow):
+        others.append(RowKind("end of a window", PARTITION, retention, WINDOWS_END, HIDDEN_END))
+    main = RowKind("window", owner, retention, b"", WINDOWS_END, own_key)
+    return StoreLayout(main, hidden, tuple(others), changelog, emitted)
+
+
+def rows_layout(window: WindowKind | None) -> StoreLayout:
+    """For a table with a row for each key that it gets. `window`: if those are keys of windows."""
+    if window is None:
+        return row_per_key(Expiry.NEVER)
+    to_store, time_of = _emitted_form(window).to_store, _retention(window).time_of
+    return row_per_key(Retention(window.retention_ms, lambda key: time_of(to_store(key))))
+
+
+def _emitted_form(window: WindowKind) -> KeyForm:
+    """The record's key, and then the start; for a session, the end and the start."""
+    if isinstance(window, SessionWindow):
+        return KeyForm(span_changelog_key_of_store, span_store_key_of_changelog)
+    if isinstance(window, SlidingWindow):
+        return KeyForm(
+            lambda row_key: row_key[SPAN_BYTES:] + row_key[START_BYTES:SPAN_BYTES],
+            partial(_sliding_store_key, window),
+        )
+    return KeyForm(lambda row_key: row_key[START_BYTES:] + row_key[:START_BYTES], _start_first)
+
+
+def _start_first(key: bytes) -> bytes:
+    return key[-START_BYTES:] + key[:-START_BYTES]
+
+
+def _sliding_store_key(window: SlidingWindow, key: bytes) -> bytes:
+    return pack_start(window.end_of(int.from_bytes(key[-START_BYTES:]))) + _start_first(key)
+
+
+def _retention(window: WindowKind) -> Retention:
+    """It counts from the first time in a row's key. One of an earlier version may be off the grid."""
+    every_ms = window.every_ms if isinstance(window, GridWindow) else 1
+
+    def time_of(row_key: bytes) -> int:
+        return int.from_bytes(unflagged(row_key)[:START_BYTES]) // every_ms * every_ms
+
+    return Retention(window.retention_ms, time_of)
