@@ -175,7 +175,7 @@ class TableChanges:
         return key if change.window is None else Windowed(key, *change.window), value
 
     def _is_new_split(self, record: ReceivedRecord) -> bool:
-        is_split = record.key == INPUTS_KEY and SPLIT_HEADER in dict(record.headers)
+        is_split = bool(record.headers) and SPLIT_HEADER in dict(record.headers)
         return is_split and record.offset >= self._ends[Partition(record.topic, record.partition)]
 
     def _is_row(self, key: bytes | None) -> bool:

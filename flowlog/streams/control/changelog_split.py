@@ -16,6 +16,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.operators.decider import moved_snapshot
 from flowlog.streams.partitioner import KeyPartitioner, partitions_by
 from flowlog.streams.ports import Admin, AdminTransaction, OutRow
+from flowlog.streams.records import Headers
 from flowlog.streams.state.layout import PARTITION
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
 from flowlog.streams.topology.nodes import StoreNode
@@ -54,7 +55,8 @@ def split_partition(
     offsets = admin.offset_ranges([part])[part]
     sub_topology = next(sub for sub, one in topology.stores() if one is node)
     place, count = topology.partitioner_of(sub_topology), children.stop
-    transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, [(SPLIT_HEADER, b"")], None))
+    mark: Headers = [(SPLIT_HEADER, b"")]
+    transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, mark, None))
     for latest, read_count in row_batches(admin, part, offsets):
         moves: dict[int, list[OutRow]] = {number: [] for number in children[1:]}
         owners = node.layout.owners_in_changelog(latest)
@@ -70,7 +72,7 @@ def split_partition(
                 ids = Partition(topology.changelog_of(node.side_stores[0]), number)
                 rows = list(_moved_snapshots(transaction, rows, part.number, ids))
             transaction.write(Partition(part.topic, number), *rows)
-            transaction.write(part, *[(row[0], None, row[2], None, None) for row in rows])
+            transaction.write(part, *[(row[0], None, row[2], mark, None) for row in rows])
         on_batch(read_count)
 
 

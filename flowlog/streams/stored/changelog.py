@@ -25,7 +25,11 @@ log: Final = logging.getLogger("flowlog.streams.restore")
 STALE_AFTER_MS: Final = DELETES_KEPT_MS // 2
 INPUTS_KEY: Final = b"\x00flowlog.inputs\x00"
 SPLIT_HEADER: Final = "flowlog.split"
-"""On a record with `INPUTS_KEY`: the deletes after it are of rows that move to other partitions."""
+"""On the delete of a row that moves to another partition, so that compaction cannot part the two.
+
+A record with `INPUTS_KEY` before those deletes has it too. Up to 0.2.0 only that one had it, and feeds
+looked only there.
+"""
 
 Inputs = dict[str, tuple[str, int]]
 """By source topic, its id and the next offset; see `StorePosition`."""
