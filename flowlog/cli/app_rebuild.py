@@ -25,8 +25,9 @@ from flowlog.streams.control.change_survey import live_inventory
 from flowlog.streams.control.inventory import kind_of
 from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.control.planned_parts import PlannedPart
-from flowlog.streams.control.rebuild import Pause, Rebuild
+from flowlog.streams.control.rebuild import Rebuild
 from flowlog.streams.control.rebuild_plan import RebuildOptions, RebuildPlan
+from flowlog.streams.control.waiting import Pause
 from flowlog.streams.durations import to_ms, to_text
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.versions import PreviousVersion

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure, ErasureProgress
@@ -24,8 +22,7 @@ from .inventory import Inventory, take_inventory
 from .letters import drop_erased_letters
 from .logs import VersionLog
 from .placement_log import as_placed
-
-POLL_S: Final = 0.2
+from .waiting import Pause, Report, wait_for_workers
 
 
 def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetPlan:
@@ -49,48 +46,32 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
 
 
 def apply_forget(
-    admin: Admin,
-    topology: Topology,
-    plan: ForgetPlan,
-    pause: Callable[[float], None],
-    report: Callable[[str], None] = lambda text: None,
+    admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report
 ) -> int:
-    """Return, when all tasks have committed their deletes, how many dead letters it has dropped.
-
-    `pause` waits for so many seconds, and raises to give up. The request then stays in force.
-    """
+    """Return, when all tasks have committed their deletes, how many dead letters it has dropped."""
     request = _checked(admin, topology, plan.request)
     log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
     positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]
     ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
     request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
     log.append(request)
-    dropped_count, reported = drop_erased_letters(admin, topology, request, waits=False), ""
-    while text := _waits_for(admin, topology, log, request):
-        if text != reported:
-            report(reported := text)
-        pause(POLL_S)
+    dropped_count = drop_erased_letters(admin, topology, request, waits=False)
+    wait_for_workers(lambda: _waits_for(admin, topology, log, request), pause, report)
     # Records may have failed before their tasks had read the request.
     return dropped_count + drop_erased_letters(admin, topology, request, waits=True)
 
 
 def _waits_for(admin: Admin, topology: Topology, log: ErasureLog, request: Erasure) -> str:
-    try:
-        stored = (one for one in log.read().requests if one.number >= request.number)
-        own = next((one for one in stored if replace(one, number=request.number) == request), None)
-        if own is not None and own not in log.unfinished:
-            return ""
-        if not admin.members(topology.app):
-            return f"waiting for a worker of {topology.app}; the request is stored"
-        parts, goal = (
-            admin.partitions(topology.source_topics()),
-            ErasureProgress((own or request).number),
-        )
-        return f"erasing; partitions left: {len(partitions_behind(parts, admin.positions(topology.app), goal))}"
-    except ClientError as error:
-        if not is_transient(error):
-            raise
-        return f"waiting for the cluster: {error}"
+    stored = (one for one in log.read().requests if one.number >= request.number)
+    own = next((one for one in stored if replace(one, number=request.number) == request), None)
+    if own is not None and own not in log.unfinished:
+        return ""
+    if not admin.members(topology.app):
+        return f"waiting for a worker of {topology.app}; the request is stored"
+    parts = admin.partitions(topology.source_topics())
+    goal = ErasureProgress((own or request).number)
+    left = partitions_behind(parts, admin.positions(topology.app), goal)
+    return f"erasing; partitions left: {len(left)}"
 
 
 def _checked(admin: Admin, topology: Topology, request: Erasure) -> Erasure:

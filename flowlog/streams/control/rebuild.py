@@ -63,6 +63,7 @@ from .rebuild_plan import (
 from .resync import refuse_stale_rows, refuse_stale_windows, wait_for_resyncs
 from .returned_sinks import returned_sinks
 from .switch import VersionSwitch
+from .waiting import Pause, Report
 
 POLL_INTERVAL_S: Final = 0.3
 GIVE_UP_S: Final = 20.0
@@ -73,10 +74,6 @@ PAUSE_S: Final = Backoff(4.0, 300.0)
 DISAGREEMENTS_MAX: Final = 3
 BACKLOG_S: Final = 3.0
 """Records newer than this do not count as backlog."""
-
-Report = Callable[[str], None]
-Pause = Callable[[float], None]
-"""Waits; raises if the rebuild has to end."""
 
 
 class Rebuild:

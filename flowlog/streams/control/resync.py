@@ -10,12 +10,11 @@ has workers. The tasks do the writing, so that a row never overtakes a newer upd
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.positions import ResyncStep, TaskPosition
@@ -34,8 +33,8 @@ from flowlog.streams.windows.kinds import GridWindow
 from .control_log import ControlLog
 from .input_growth import first_records
 from .inventory import Inventory
+from .waiting import Pause, Report, wait_for_workers
 
-POLL_S: Final = 0.2
 _KEY_TIMES: Final = {"keyed": 0, "foreign key": 0, "grid": 1, "sliding": 1, "session": 2}
 """How many times of a window the keys in the outputs have."""
 
@@ -91,27 +90,20 @@ def wait_for_resyncs(
     admin: Admin,
     app: str,
     requests: Sequence[Resync],
-    pause: Callable[[float], None],
-    report: Callable[[str], None] = lambda text: None,
+    pause: Pause,
+    report: Report = lambda text: None,
 ) -> None:
-    """Return when the rows are committed to the topics. Sinks may not have written them yet.
+    """Return when the rows are committed to the topics. Sinks may not have written them yet."""
+    unfinished = list(requests)
 
-    `pause` waits for so many seconds, and raises to give up. The requests then stay in force.
-    """
-    reported = ""
-    for request in requests:
-        while True:
-            try:
-                if not (left := unfinished_partitions(admin, app, request)):
-                    break
-                text = f"writing the rows of {request.table}; partitions left: {len(left)}"
-            except ClientError as error:
-                if not is_transient(error):
-                    raise
-                text = f"waiting for the cluster: {error}"
-            if text != reported:
-                report(reported := text)
-            pause(POLL_S)
+    def work_left() -> str:
+        while unfinished:
+            if left := unfinished_partitions(admin, app, unfinished[0]):
+                return f"writing the rows of {unfinished[0].table}; partitions left: {len(left)}"
+            del unfinished[0]
+        return ""
+
+    wait_for_workers(work_left, pause, report)
 
 
 def plan_corrections(topology: Topology, earlier: Inventory) -> list[Resync]:

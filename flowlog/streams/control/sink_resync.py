@@ -6,12 +6,11 @@ that is writing meanwhile finds another position in the target, and starts again
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Final
+from functools import partial
 
-from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
 from flowlog.streams.connectors.postponing import PostponingWriter
@@ -31,11 +30,10 @@ from .creating import ids_of
 from .erasure_log import ErasureLog
 from .forget_plan import is_affected
 from .logs import VersionLog, read_definitions
-from .resync import POLL_S, request_resyncs, wait_for_resyncs
+from .resync import request_resyncs, wait_for_resyncs
 from .returned_sinks import lacks_output
 from .sink_starts import SinkPartition, read_sink_commits, run_of, start_of, survey_sink
-
-PATIENCE_S: Final = 120.0
+from .waiting import Patience, Report, wait_for_workers
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,43 +246,35 @@ def _refuse_later_replays(log: ConnectorLog, move: SinkMoved) -> None:
 
 
 def wait_for_repair(
-    admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Callable[[str], None]
+    admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Report
 ) -> None:
     """Return when the workers have written the target.
 
     Raises:
         ClientError: TIMED_OUT; the workers are gone, or the sink makes no progress.
     """
-    sink, clock = plan.facts.sink, admin.clock
-    progress_s = clock.monotonic_s()
-
-    def pause(duration_s: float, *, has_progress: bool) -> None:
-        nonlocal progress_s
-        progress_s = clock.monotonic_s() if has_progress else progress_s
-        if clock.monotonic_s() - progress_s > PATIENCE_S + sink.info.batch_s:
-            raise ClientError(
-                f"sink {sink.name} makes no progress",
-                code=TIMED_OUT,
-                hint="the resync stays in force. Do the workers run, and write this same target?",
-                try_command=f"flowlog doctor {sink.app}",
-            )
-        clock.sleep(duration_s)
+    sink, app = plan.facts.sink, plan.facts.app
+    patience = Patience(admin.clock, sink, "Do the workers run, and write this same target?")
 
     def pause_for_tasks(duration_s: float) -> None:
-        pause(duration_s, has_progress=bool(admin.members(plan.facts.app)))
+        if admin.members(app):
+            patience.note_progress()
+        patience.pause(duration_s)
 
-    wait_for_resyncs(admin, plan.facts.app, requests, pause_for_tasks, report)
-    ends, before = admin.end_offsets(admin.partitions([sink.topic.name])), 0
-    while left := _offsets_left(admin, plan, ends):
-        if left != before:
-            report(f"writing the target; offsets left: {left:,}")
-        pause(5 * POLL_S, has_progress=left != before)
-        before = left
+    def on_progress(text: str) -> None:
+        report(text)
+        patience.note_progress()
+
+    wait_for_resyncs(admin, app, requests, pause_for_tasks, report)
+    ends = admin.end_offsets(admin.partitions([sink.topic.name]))
+    work_left = partial(_offsets_left, admin, plan, ends)
+    wait_for_workers(work_left, patience.pause, on_progress, of_connector=True)
 
 
-def _offsets_left(admin: Admin, plan: SinkRepair, ends: Mapping[Partition, int]) -> int:
+def _offsets_left(admin: Admin, plan: SinkRepair, ends: Mapping[Partition, int]) -> str:
     move, offsets = plan.move, dict(plan.move.starts)
     for number, commit in read_sink_commits(admin, plan.facts.sink, move.topic_id).items():
         if number not in move.starts or commit.generation >= move.generation:
             offsets[number] = commit.offset
-    return sum(max(0, end - offsets.get(part.number, 0)) for part, end in ends.items())
+    left = sum(max(0, end - offsets.get(part.number, 0)) for part, end in ends.items())
+    return f"writing the target; offsets left: {left:,}" if left else ""

@@ -5,14 +5,13 @@ The command only appends a request to the connector log. `runtime/connectors/res
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from uuid import uuid4
 
 import msgspec
 
-from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
@@ -23,10 +22,9 @@ from flowlog.streams.topology.topology import Topology
 from .connector_log import ConnectorLog, SourceResync
 from .connector_runs import RUNTIME_POSITION, stored_positions
 from .erasure_log import ErasureLog
-from .sink_resync import PATIENCE_S
+from .waiting import Patience, Report, wait_for_workers
 
 RESYNC_POSITION: Final = RUNTIME_POSITION + "resync"
-POLL_S: Final = 1.0
 
 
 class SnapshotProgress(msgspec.Struct, frozen=True):
@@ -148,33 +146,26 @@ def apply_source_repair(admin: Admin, plan: SourceRepair) -> None:
     ConnectorLog(admin, plan.source.app).append(SourceResync(plan.source.name, "", {}, request))
 
 
-def wait_for_snapshot(admin: Admin, source: DeclaredSource, report: Callable[[str], None]) -> None:
+def wait_for_snapshot(admin: Admin, source: DeclaredSource, report: Report) -> None:
     """Return when the rows and the deletes of the last request are committed.
 
     Raises:
         ClientError: TIMED_OUT; the workers are gone, or the snapshot makes no progress.
     """
-    log, clock = ConnectorLog(admin, source.app), admin.clock
-    before, reported, progress_s = None, "", clock.monotonic_s()
-    while True:
+    log, before = ConnectorLog(admin, source.app), None
+    patience = Patience(admin.clock, source, "Do the workers run, and with this release?")
+
+    def work_left() -> str:
+        nonlocal before
         positions = stored_positions(admin, source)
-        progress, is_busy = progress_in(positions), positions != before
+        progress, has_moved, before = progress_in(positions), positions != before, positions
         if progress.request != log.read().last_snapshot_request(source.name):
-            text, is_busy = "waiting for the source's worker", False
-        elif progress.starts is None:
-            return
-        elif SNAPSHOT_POSITION in positions:
-            text, is_busy = "deleting the vanished keys", bool(admin.members(source.group))
-        else:
-            text = "taking the snapshot"
-        if text != reported:
-            report(reported := text)
-        before, progress_s = positions, clock.monotonic_s() if is_busy else progress_s
-        if clock.monotonic_s() - progress_s > PATIENCE_S:
-            raise ClientError(
-                f"source {source.name} makes no progress",
-                code=TIMED_OUT,
-                hint="the resync stays in force. Do the workers run, and with this release?",
-                try_command=f"flowlog doctor {source.app}",
-            )
-        clock.sleep(POLL_S)
+            return "waiting for the source's worker"
+        if progress.starts is None:
+            return ""
+        is_deleting = SNAPSHOT_POSITION in positions
+        if admin.members(source.group) if is_deleting else has_moved:
+            patience.note_progress()
+        return "deleting the vanished keys" if is_deleting else "taking the snapshot"
+
+    wait_for_workers(work_left, patience.pause, report, of_connector=True)

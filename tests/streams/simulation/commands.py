@@ -49,7 +49,11 @@ def forget(app, key, tables=()):
             topology, key, lambda node: key_from_text(node.state_key_serde, key), tables
         )
         return apply_forget(
-            admin, topology, survey_forget(admin, topology, plan), admin.clock.sleep
+            admin,
+            topology,
+            survey_forget(admin, topology, plan),
+            admin.clock.sleep,
+            lambda text: None,
         )
 
     return run

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from flowlog.streams.control.rebuild import Pause, Rebuild
+from flowlog.streams.control.rebuild import Rebuild
 from flowlog.streams.control.repartition import apply_repartition, survey_repartition
 from flowlog.streams.control.repartition_plan import plan_repartition
+from flowlog.streams.control.waiting import Pause
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.lockstep_loop import PAUSE_S
 from flowlog.streams.topology.names import name_and_version
