@@ -32,13 +32,11 @@ from flowlog.streams.control.placement_log import as_placed
 from flowlog.streams.control.reset import (
     OwnTopics,
     ResetPlan,
-    apply_reset,
     connector_notes,
     erasure_warning,
-    plan_reset,
+    prepare_reset,
     survey_reset,
 )
-from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.topology.names import CRON_SUFFIX, application_id, changelog_topic
@@ -52,9 +50,10 @@ from .app_plan import plan_command
 from .app_rebuild import PLAN_COLUMNS, promote_command, rebuild_command, rollback_command
 from .app_repartition import repartition_command
 from .apps import is_code, load_app
-from .commands import Group, confirm
+from .commands import Group
 from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
+from .planned import carry_out, plan_options
 from .text import plural
 
 VERSION_COLUMNS = (Column("group"), Column("state"), Column("note"))
@@ -175,8 +174,7 @@ def describe_command(app: str) -> None:
     type=click.Choice(["skip", "reread"]),
     help="What to do with the old records of topics that the app both writes and reads.",
 )
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@plan_options
 def reset_command(
     app: str,
     position: str,
@@ -206,8 +204,9 @@ def reset_command(
     name, topology = resolve_app(admin, app)
     folder = data_path(chosen.state_dir(state_dir))
     survey = partial(survey_reset, admin, name, topology, begin, folder)
-    facts = survey()
-    inventory, plan = facts.inventory, plan_reset(facts, own_topics)
+    reset = prepare_reset(admin, survey, own_topics)
+    facts, plan = reset.plan
+    inventory = facts.inventory
     if plan.is_empty:
         refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
@@ -241,26 +240,11 @@ def reset_command(
     for one in advised_findings(topology, inventory) if topology else ():
         if one.recomputes and not one.command.startswith("flowlog app reset"):
             chosen.note(f"{one.message}. That needs no reset: {one.hint}")
-    if dry_run:
-        return
-    if not yes:
-        in_sinks = " and their rows in sinks" if plan.cleared else ""
-        effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
-        confirm(name, f"{effect}; {erased}" if erased else effect)
-        plan = plan_reset(survey(), own_topics)  # A worker may have run meanwhile.
-    try:
-        if count := apply_reset(admin, plan):
-            chosen.note(
-                f"dropped {plural(count, 'dead letter')}: the app reads their records again"
-            )
-    except StateError:
-        raise
-    except FlowlogError as error:
-        error.hint = (
-            "run the reset again with the same options; until then workers may refuse to start"
-        )
-        error.try_command = ""
-        raise
+    in_sinks = " and their rows in sinks" if plan.cleared else ""
+    effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
+    warning = f"{effect}; {erased}" if erased else effect
+    if count := carry_out(reset, name, warning, yes=yes, dry_run=dry_run):
+        chosen.note(f"dropped {plural(count, 'dead letter')}: the app reads their records again")
     chosen.note(f"reset {name}; its next worker begins at {position}")
 
 

@@ -9,19 +9,16 @@ import click
 
 from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
-from flowlog.streams.control.repartition import apply_repartition, survey_repartition
-from flowlog.streams.control.repartition_plan import (
-    RepartitionPlan,
-    order_warnings,
-    plan_repartition,
-)
+from flowlog.streams.control.repartition import prepare_repartition
+from flowlog.streams.control.repartition_plan import RepartitionPlan, order_warnings
 from flowlog.streams.progress.writers import WRITERS_MAX
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .apps import is_code, load_app_with_login
-from .commands import Command, confirm
+from .commands import Command
 from .output import Column, emit
+from .planned import carry_out, plan_options
 from .progress import progress
 
 COLUMNS = (
@@ -36,8 +33,7 @@ COLUMNS = (
 @click.command("repartition", cls=Command)
 @click.argument("app")
 @click.argument("partitions", type=click.IntRange(1, WRITERS_MAX))
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@plan_options
 def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> None:
     """Move APP's state to PARTITIONS partitions, a multiple of their present number.
 
@@ -52,7 +48,9 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
         )
     chosen = options.current()
     admin, topology = admin_of(chosen.cluster()), load_app_with_login(app).topology()
-    plan, name = plan_repartition(survey_repartition(admin, topology), partitions), topology.app
+    done_counts: list[int] = []
+    command = prepare_repartition(admin, topology, partitions, done_counts.append)
+    plan, name = command.plan, topology.app
     emit(chosen, COLUMNS, list(_plan_rows(plan)))
     if plan.is_empty:
         chosen.note(f"the state of {name} has {partitions} partitions already")
@@ -67,19 +65,10 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
         )
     for warning in order_warnings(plan):
         chosen.note(f"warning: {warning}")
-    if dry_run:
-        return
-    if not yes:
-        confirm(name, f"the partitions of {name} cannot be merged again")
-    done_count = 0
-
-    def add(count: int) -> None:
-        nonlocal done_count
-        done_count += count
-
+    question = f"the partitions of {name} cannot be merged again"
+    bar = progress("moving state", lambda: sum(done_counts), sum(plan.facts.record_counts.values()))
     try:
-        with progress("moving state", lambda: done_count, sum(plan.facts.record_counts.values())):
-            apply_repartition(admin, plan, add)
+        carry_out(command, name, question, yes=yes, dry_run=dry_run, during=bar)
     except ClientError as error:
         error.hint = "run the same command again; until then workers may refuse to start"
         raise

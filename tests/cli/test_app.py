@@ -278,7 +278,9 @@ def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_ou
     ran: Shop, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with ExitStack() as stack:
-        monkeypatch.setattr("flowlog.cli.app.confirm", lambda *_: stack.enter_context(ran.worker()))
+        monkeypatch.setattr(
+            "flowlog.cli.planned.confirm", lambda *_: stack.enter_context(ran.worker())
+        )
         assert "APP_RUNS" in run("-b", ran.bootstrap, "app", "reset", ran.name)[2]
     with ran.worker() as module:
         wait_until(holds(module.spent, "ada", 210), what="as before")

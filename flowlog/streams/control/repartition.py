@@ -23,15 +23,26 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 from .changelog_reading import row_batches
 from .changelog_split import fitting_partitioners, split_partition
 from .creating import create
+from .driver import PlannedCommand
 from .inventory import take_inventory
 from .logs import VersionLog
 from .matches import with_current_matches
 from .placement_log import PlacementEntry, PlacementLog, as_placed
-from .repartition_plan import RepartitionFacts, RepartitionPlan
+from .repartition_plan import RepartitionFacts, RepartitionPlan, plan_repartition
 from .reset import unlock
 from .reset_lock import ResetLock, read_attempts
 from .task_split import TaskSplit
 from .topics import internal_config, wait_for_partitions
+
+
+def prepare_repartition(
+    admin: Admin,
+    topology: Topology,
+    partitions: int,
+    on_records: Callable[[int], object] = lambda count: None,
+) -> PlannedCommand[RepartitionPlan, None]:
+    plan = plan_repartition(survey_repartition(admin, topology), partitions)
+    return PlannedCommand(plan, lambda plan: apply_repartition(admin, plan, on_records))
 
 
 def survey_repartition(admin: Admin, topology: Topology) -> RepartitionFacts:

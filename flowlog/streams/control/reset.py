@@ -16,6 +16,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.positions import Anchor, Position
+from flowlog.errors import FlowlogError
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
@@ -37,6 +38,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .carried_letters import inputs_after_reset
 from .connector_log import note_repeated_results
+from .driver import PlannedCommand
 from .erasure_log import ErasureLog
 from .inventory import Inventory, kind_of, state_folders, take_inventory
 from .letters import READ_AGAIN, AppLetters, open_letters, read_again, refuse_unsent_commands
@@ -112,6 +114,30 @@ class ResetPlan:
     def is_empty(self) -> bool:
         """Whether the app has nothing to be reset."""
         return not (self.topics or self.sources or self.state)
+
+
+def prepare_reset(
+    admin: Admin, survey: Callable[[], ResetFacts], own_topics: OwnTopics = None
+) -> PlannedCommand[tuple[ResetFacts, ResetPlan], int]:
+    """`survey` calls `survey_reset`, also after the question: a worker may have run meanwhile."""
+
+    def plan() -> tuple[ResetFacts, ResetPlan]:
+        facts = survey()
+        return facts, plan_reset(facts, own_topics)
+
+    def apply(planned: tuple[ResetFacts, ResetPlan]) -> int:
+        try:
+            return apply_reset(admin, planned[1])
+        except StateError:
+            raise
+        except FlowlogError as error:
+            error.hint = (
+                "run the reset again with the same options; until then workers may refuse to start"
+            )
+            error.try_command = ""
+            raise
+
+    return PlannedCommand(plan(), apply, plan_again=plan)
 
 
 def survey_reset(

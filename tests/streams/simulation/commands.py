@@ -1,14 +1,15 @@
-"""`flowlog app reset` and `rebuild` as the command line runs them, for `WorkerSimulation.command`."""
+"""The commands that change an app, without their questions, for `WorkerSimulation.command`."""
 
 from contextlib import contextmanager
+from functools import partial
 
 from flowlog.streams.control.connector_removal import apply_removal, survey_removal
+from flowlog.streams.control.driver import run_command
 from flowlog.streams.control.forget import apply_forget, survey_forget
 from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.repartition import apply_repartition, survey_repartition
-from flowlog.streams.control.repartition_plan import plan_repartition
-from flowlog.streams.control.reset import FROM_START, apply_reset, plan_reset, survey_reset
+from flowlog.streams.control.repartition import prepare_repartition
+from flowlog.streams.control.reset import FROM_START, prepare_reset, survey_reset
 from flowlog.streams.control.sink_resync import (
     apply_repair,
     open_for_repair,
@@ -28,18 +29,14 @@ from flowlog.streams.queries.texts import key_from_text
 def reset(app, *, has_code=True, begin=FROM_START, own_topics=None):
     def run(admin):
         topology = app.topology()
-        facts = survey_reset(admin, topology.app, topology if has_code else None, begin)
-        return apply_reset(admin, plan_reset(facts, own_topics))
+        survey = partial(survey_reset, admin, topology.app, topology if has_code else None, begin)
+        return run_command(prepare_reset(admin, survey, own_topics))
 
     return run
 
 
 def repartition(app, partitions):
-    def run(admin):
-        facts = survey_repartition(admin, app.topology())
-        apply_repartition(admin, plan_repartition(facts, partitions))
-
-    return run
+    return lambda admin: run_command(prepare_repartition(admin, app.topology(), partitions))
 
 
 def forget(app, key, tables=()):

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from flowlog.streams.control.driver import run_command
 from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.repartition import apply_repartition, survey_repartition
-from flowlog.streams.control.repartition_plan import plan_repartition
+from flowlog.streams.control.repartition import prepare_repartition
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.lockstep_loop import PAUSE_S
@@ -27,8 +27,7 @@ def repartition(worker: LockstepWorker, partitions: int) -> None:
     """Stop the worker, and move its state. Raises as `plan_repartition`."""
     worker.commit()
     worker.crash()
-    facts = survey_repartition(worker.admin, worker.code)
-    apply_repartition(worker.admin, plan_repartition(facts, partitions))
+    run_command(prepare_repartition(worker.admin, worker.code, partitions))
 
 
 class LockstepSwitch:

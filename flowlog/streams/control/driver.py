@@ -1,0 +1,38 @@
+"""The shape of a command that changes an app, and the function that runs it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+P = TypeVar("P")
+R = TypeVar("R")
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedCommand(Generic[P, R]):
+    """A command that has surveyed the cluster and made its plan. Nothing has changed yet.
+
+    apply: makes the changes, and waits for the workers if they have a part in them.
+    plan_again: for a plan that may be out of date once the user has answered.
+    """
+
+    plan: P
+    apply: Callable[[P], R]
+    plan_again: Callable[[], P] | None = None
+
+
+def run_command(
+    command: PlannedCommand[P, R],
+    confirm: Callable[[], None] | None = None,
+    during: AbstractContextManager[object] | None = None,
+) -> R:
+    """`confirm` asks the user, and raises unless they agree. `during` surrounds the changes."""
+    plan = command.plan
+    if confirm is not None:
+        confirm()
+        plan = command.plan_again() if command.plan_again else plan
+    with during or nullcontext():
+        return command.apply(plan)
