@@ -7,15 +7,16 @@ import time
 import click
 
 from flowlog.errors import ConfigError
-from flowlog.streams.control.forget import apply_forget, survey_forget
+from flowlog.streams.control.forget import prepare_forget
 from flowlog.streams.control.forget_plan import ForgetStep, plan_forget
 from flowlog.streams.queries.texts import key_from_text
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
-from .apps import load_app_with_login
-from .commands import Command, confirm
+from .apps import load_app_with_login, require_code
+from .commands import Command
 from .output import Column, emit
+from .planned import carry_out, plan_options
 
 
 @click.command("forget", cls=Command)
@@ -30,8 +31,7 @@ from .output import Column, emit
     metavar="NAME",
     help="Erase from this table and those made from it; repeatable (default: all tables).",
 )
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@plan_options
 def forget_command(
     app: str, keys: tuple[str, ...], tables: tuple[str, ...], yes: bool, dry_run: bool
 ) -> None:
@@ -41,27 +41,19 @@ def forget_command(
     rows, also from the tables' sinks, and no rebuild or reset brings them back. The plan shows
     the tables, and where the key's bytes remain. This cannot be undone.
     """
-    if ":" not in app and not app.endswith(".py"):
-        raise ConfigError(
-            f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
-        )
+    require_code(app)
     if len(keys) > 1:  # Otherwise only the last one would be erased.
         raise ConfigError("--key is given more than once", hint="run the command for each key")
     loaded, chosen, [key] = load_app_with_login(app), options.current(), keys
     topology = loaded.topology()
     plan = plan_forget(topology, key, lambda node: key_from_text(node.state_key_serde, key), tables)
-    admin = admin_of(chosen.cluster())
-    plan = survey_forget(admin, topology, plan)
-    emit(
-        chosen, [Column(name) for name in ForgetStep._fields], [one._asdict() for one in plan.steps]
-    )
+    command = prepare_forget(admin_of(chosen.cluster()), topology, plan, time.sleep, chosen.note)
+    rows = [one._asdict() for one in command.plan.steps]
+    emit(chosen, [Column(name) for name in ForgetStep._fields], rows)
     if not tables and len(plan.request.tables) > 1:
         chosen.note(f"if {key!r} means something else in one of these tables, choose with --table")
-    if dry_run:
-        return
-    if not yes:
-        confirm(loaded.name, f"this erases the key {key!r} from {loaded.name} for good")
-    letter_count = apply_forget(admin, topology, plan, time.sleep, chosen.note)
+    warning = f"this erases the key {key!r} from {loaded.name} for good"
+    letter_count = carry_out(command, loaded.name, warning, yes=yes, dry_run=dry_run)
     chosen.note(
         f"erased {key!r}; derived tables and sinks get the deletes next. Dead letters dropped: {letter_count}"
     )

@@ -19,7 +19,6 @@ from flowlog.base.own_process import stop_event
 from flowlog.base.text_files import data_path
 from flowlog.base.text_values import format_time, plural
 from flowlog.config.sections import WorkerSettings, worker_settings
-from flowlog.errors import ConfigError
 from flowlog.streams.control.change_plan import rebuild_parts
 from flowlog.streams.control.change_survey import live_inventory
 from flowlog.streams.control.inventory import kind_of
@@ -36,10 +35,11 @@ from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.server import parse_http
 
 from . import options
-from .apps import load_app_with_login
+from .apps import load_app_with_login, require_code
 from .commands import Command, confirm
 from .deleting import records_in
 from .output import Column, emit
+from .planned import plan_options
 
 PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
@@ -57,8 +57,7 @@ _SWITCH_OPTIONS = (
         metavar="HOST:PORT",
         help="Where this worker answers queries (default: a free port).",
     ),
-    click.option("-y", "--yes", is_flag=True, help="Do not ask."),
-    click.option("--dry-run", is_flag=True, help="Only show the plan."),
+    plan_options,
     click.option(
         "--accept-failures",
         "accepts_failures",
@@ -154,10 +153,7 @@ def _run(
     **asked: Any,
 ) -> None:
     parse_http(http)
-    if ":" not in app and not app.endswith(".py"):
-        raise ConfigError(
-            f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
-        )
+    require_code(app)
     loaded = load_app_with_login(app)
     chosen = options.current()
     folder = data_path(chosen.state_dir(state_dir))

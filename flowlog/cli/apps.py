@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from flowlog.base.text_files import user_path
 from flowlog.config.file import suggestion
-from flowlog.errors import FlowlogError
+from flowlog.errors import ConfigError, FlowlogError
 
 NOT_FOUND: Final = "APP_NOT_FOUND"
 FAILED: Final = "APP_FAILED"
@@ -68,6 +68,14 @@ def parse_target(text: str) -> AppTarget:
 def is_code(app: str) -> bool:
     """Whether a command's APP is the app's code, not only its name."""
     return ":" in app or app.endswith(".py")
+
+
+def require_code(app: str) -> None:
+    """Raises ConfigError if a command's APP is only the app's name."""
+    if not is_code(app):
+        raise ConfigError(
+            f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
+        )
 
 
 def load_app(text: str) -> Any:

@@ -8,7 +8,8 @@ from typing import Any
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import ConfigError
-from flowlog.streams.control.forget import apply_forget, survey_forget
+from flowlog.streams.control.driver import run_command
+from flowlog.streams.control.forget import prepare_forget
 from flowlog.streams.control.forget_plan import ForgetStep, plan_forget
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.reading import encode_key
@@ -55,10 +56,10 @@ def forget(
 
     with connection.administering():
         plan = plan_forget(topology, text, lambda node: encode_key(node, key), names)
-        plan = survey_forget(admin, topology, plan)
+        command = prepare_forget(admin, topology, plan, pause, progress.append)
         if not dry_run:
-            apply_forget(admin, topology, plan, pause, progress.append)
+            run_command(command)
     if isinstance(connection, KafkaConnection) and not dry_run:
         with catching_up(connection, connection.queries, timeout_s, sinks=True) as done:
             done.result(end_s - time.monotonic())
-    return list(plan.steps)
+    return list(command.plan.steps)

@@ -15,6 +15,7 @@ from flowlog.streams.topology.nodes.decider import ERASABLE
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topology import Topology
 
+from .driver import PlannedCommand
 from .erasure_log import ErasureLog, input_ends, partitions_behind
 from .forget_plan import ForgetPlan
 from .forget_remains import list_remains
@@ -23,6 +24,14 @@ from .letters import drop_erased_letters
 from .logs import VersionLog
 from .placement_log import as_placed
 from .waiting import Pause, Report, wait_for_workers
+
+
+def prepare_forget(
+    admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report
+) -> PlannedCommand[ForgetPlan, int]:
+    """It returns, when all tasks have committed their deletes, how many letters it has dropped."""
+    plan = survey_forget(admin, topology, plan)
+    return PlannedCommand(plan, lambda plan: _apply(admin, topology, plan, pause, report))
 
 
 def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetPlan:
@@ -45,10 +54,7 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
     return ForgetPlan(request, (*plan.steps, *remains))
 
 
-def apply_forget(
-    admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report
-) -> int:
-    """Return, when all tasks have committed their deletes, how many dead letters it has dropped."""
+def _apply(admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report) -> int:
     request = _checked(admin, topology, plan.request)
     log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
     positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]

@@ -5,7 +5,7 @@ from functools import partial
 
 from flowlog.streams.control.connector_removal import apply_removal, survey_removal
 from flowlog.streams.control.driver import run_command
-from flowlog.streams.control.forget import apply_forget, survey_forget
+from flowlog.streams.control.forget import prepare_forget
 from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.rebuild import Rebuild
 from flowlog.streams.control.repartition import prepare_repartition
@@ -45,13 +45,7 @@ def forget(app, key, tables=()):
         plan = plan_forget(
             topology, key, lambda node: key_from_text(node.state_key_serde, key), tables
         )
-        return apply_forget(
-            admin,
-            topology,
-            survey_forget(admin, topology, plan),
-            admin.clock.sleep,
-            lambda text: None,
-        )
+        return run_command(prepare_forget(admin, topology, plan, admin.clock.sleep, _ignore))
 
     return run
 
@@ -117,6 +111,10 @@ def remove_connector(app, name):
         return plan
 
     return run
+
+
+def _ignore(text):
+    pass
 
 
 def _connector(app, name):
