@@ -6,26 +6,13 @@ from collections.abc import Iterator
 
 import click
 
-from flowlog.streams.control.sink_resync import (
-    SinkRepair,
-    apply_repair,
-    open_for_repair,
-    plan_repair,
-    sink_named,
-    wait_for_repair,
-)
+from flowlog.streams.control.sink_resync import SinkRepair, prepare_sink_resync, sink_named
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
-from .commands import Group, confirm
-from .connector_commands import (
-    dry_run_option,
-    outside_errors,
-    remove_connector,
-    show_steps,
-    topology_of_code,
-    yes_option,
-)
+from .commands import Group
+from .connector_commands import remove_connector, show_steps, topology_of_code
+from .planned import carry_out, plan_options
 
 
 @click.group("sink", cls=Group)
@@ -42,8 +29,7 @@ def command() -> None:
     help="Keep the target's rows, and go on although some may be missing.",
 )
 @click.option("--emptied", is_flag=True, help="You have deleted the sink's rows from the target.")
-@yes_option
-@dry_run_option
+@plan_options
 def resync_command(
     app: str, name: str, accept_gap: bool, emptied: bool, yes: bool, dry_run: bool
 ) -> None:
@@ -55,19 +41,13 @@ def resync_command(
     """
     sink, chosen = sink_named(topology_of_code(app), name), options.current()
     admin = admin_of(chosen.cluster())
-    with outside_errors(sink), open_for_repair(admin, sink) as (_, facts):
-        plan = plan_repair(facts, accepts_gap=accept_gap, is_emptied=emptied)
-    show_steps(_steps(plan))
-    if dry_run:
-        return
-    if not yes:
-        verb = "deletes all rows of" if plan.empties else "changes"
-        confirm(name, f"the resync {verb} {sink.info.description}")
-    with outside_errors(sink), open_for_repair(admin, sink) as (writer, facts):
-        plan = plan_repair(facts, accepts_gap=accept_gap, is_emptied=emptied)  # Time has passed.
-        requests = apply_repair(admin, writer, plan)
-    if facts.has_workers:
-        wait_for_repair(admin, plan, requests, chosen.note)
+    resync = prepare_sink_resync(
+        admin, sink, chosen.note, accepts_gap=accept_gap, is_emptied=emptied
+    )
+    show_steps(_steps(resync.plan))
+    verb = "deletes all rows of" if resync.plan.empties else "changes"
+    warning = f"the resync {verb} {sink.info.description}"
+    if carry_out(resync, name, warning, yes=yes, dry_run=dry_run).facts.has_workers:
         chosen.note(f"sink {name} has caught up")
     else:
         chosen.note(f"the next worker writes the rows: {chosen.completed(f'flowlog worker {app}')}")
@@ -87,8 +67,7 @@ def _steps(plan: SinkRepair) -> Iterator[tuple[str, str]]:
 @command.command("remove")
 @click.argument("app")
 @click.argument("name")
-@yes_option
-@dry_run_option
+@plan_options
 def remove_command(app: str, name: str, yes: bool, dry_run: bool) -> None:
     """Remove the offsets and the kept results of sink NAME. The target keeps its rows.
 

@@ -5,25 +5,15 @@ from __future__ import annotations
 import click
 
 from flowlog.errors import ConfigError
-from flowlog.streams.control.source_resync import (
-    apply_source_repair,
-    plan_source_repair,
-    survey_source,
-    wait_for_snapshot,
-)
+from flowlog.streams.control.source_resync import prepare_source_resync
 from flowlog.streams.topology.connectors import DeclaredSource
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
-from .commands import Group, confirm
-from .connector_commands import (
-    dry_run_option,
-    remove_connector,
-    show_steps,
-    topology_of_code,
-    yes_option,
-)
+from .commands import Group
+from .connector_commands import remove_connector, show_steps, topology_of_code
+from .planned import carry_out, plan_options
 
 
 @click.group("source", cls=Group)
@@ -40,8 +30,7 @@ def command() -> None:
     is_flag=True,
     help="You have deleted the rows of forgotten keys where the source reads them.",
 )
-@yes_option
-@dry_run_option
+@plan_options
 def resync_command(
     app: str, name: str, accept_gap: bool, erased_at_source: bool, yes: bool, dry_run: bool
 ) -> None:
@@ -52,27 +41,20 @@ def resync_command(
     """
     topology, chosen = topology_of_code(app), options.current()
     source, admin = _source_named(topology, name), admin_of(chosen.cluster())
-    facts = survey_source(admin, topology, source)
-    plan = plan_source_repair(facts, accepts_gap=accept_gap, is_erased_at_source=erased_at_source)
-    show_steps(plan.steps)
-    if dry_run:
-        return
-    if not yes:
-        confirm(name, f"this resyncs source {name}")
-    apply_source_repair(admin, plan)
-    if facts.has_workers and plan.takes_snapshot:
-        wait_for_snapshot(admin, source, chosen.note)
+    asked = {"accepts_gap": accept_gap, "is_erased_at_source": erased_at_source}
+    resync = prepare_source_resync(admin, topology, source, chosen.note, **asked)
+    show_steps(resync.plan.steps)
+    if carry_out(resync, name, f"this resyncs source {name}", yes=yes, dry_run=dry_run):
         chosen.note(f"topic {name} has the new snapshot")
     else:
-        work = "takes the snapshot" if plan.takes_snapshot else "reads the source"
+        work = "takes the snapshot" if resync.plan.takes_snapshot else "reads the source"
         chosen.note(f"the next worker {work}: {chosen.completed(f'flowlog worker {app}')}")
 
 
 @command.command("remove")
 @click.argument("app")
 @click.argument("name")
-@yes_option
-@dry_run_option
+@plan_options
 def remove_command(app: str, name: str, yes: bool, dry_run: bool) -> None:
     """Remove what source NAME keeps in the other system, such as a replication slot.
 

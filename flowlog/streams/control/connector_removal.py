@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -14,7 +15,8 @@ from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink
 from flowlog.streams.topology.names import application_id
 
 from .connector_log import ConnectorLog, ConnectorRemoved
-from .connector_runs import outside_run
+from .connector_runs import outside_errors, outside_run
+from .driver import PlannedCommand
 from .logs import VersionLog
 
 
@@ -38,16 +40,20 @@ class RemovalPlan:
             yield "keep", f"the topic {topic}, and the source's positions"
 
 
-def survey_removal(admin: Admin, connector: DeclaredConnector) -> RemovalPlan:
+def prepare_removal(
+    admin: Admin, connector: DeclaredConnector
+) -> PlannedCommand[RemovalPlan, None]:
     """Ask the connector what it keeps. Raises StateError, CONNECTOR_RUNNING."""
-    _refuse_running(admin, connector)
-    outside, run = outside_run(admin, connector)
-    is_removable = isinstance(outside, RemovableConnector)
-    return RemovalPlan(connector, list(outside.resources(run)) if is_removable else [])
+    with outside_errors(connector):
+        _refuse_running(admin, connector)
+        outside, run = outside_run(admin, connector)
+        resources = list(outside.resources(run)) if isinstance(outside, RemovableConnector) else []
+    apply = outside_errors(connector)(partial(_apply, admin))
+    return PlannedCommand(RemovalPlan(connector, resources), apply)
 
 
-def apply_removal(admin: Admin, plan: RemovalPlan) -> None:
-    """If it fails, survey and apply again. Raises StateError, CONNECTOR_RUNNING."""
+def _apply(admin: Admin, plan: RemovalPlan) -> None:
+    """If it fails, run the command again. Raises StateError, CONNECTOR_RUNNING."""
     connector, log = plan.connector, ConnectorLog(admin, plan.connector.app).read()
     earlier = log.removal_of(connector.name)
     has_gap = bool(plan.resources or connector.kind == "sink" or (earlier and earlier.has_gap))

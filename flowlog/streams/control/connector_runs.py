@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
 
 from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.errors import FlowlogError
-from flowlog.streams.connectors.protocols import MissedChangesError, SourceRun
+from flowlog.streams.connectors.protocols import ConnectorError, MissedChangesError, SourceRun
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
 
@@ -47,6 +48,20 @@ def outside_run(admin: Admin, connector: DeclaredConnector) -> tuple[Any, Any]:
     found = admin.describe_topics([connector.topic.name]).get(connector.topic.name)
     topic_id, count = (found.topic_id, found.partition_count) if found else ("", 0)
     return connector.sink, run_of(connector, topic_id, range(count))
+
+
+@contextmanager
+def outside_errors(connector: DeclaredConnector) -> Iterator[None]:
+    """A connector's driver may raise anything. A worker would retry it, or apply `on_error`."""
+    try:
+        yield
+    except FlowlogError:
+        raise
+    except Exception as error:
+        raise ConnectorError(
+            f"{connector.kind} {connector.name}: {type(error).__name__}: {error}",
+            hint=f"check {connector.info.description}, and run the command again",
+        ) from error
 
 
 def hint_for(connector: DeclaredConnector, error: FlowlogError) -> str:

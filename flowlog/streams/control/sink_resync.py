@@ -26,7 +26,9 @@ from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
 from .connector_log import ConnectorLog, SinkMoved, SinkReplay
+from .connector_runs import outside_errors
 from .creating import ids_of
+from .driver import PlannedCommand
 from .erasure_log import ErasureLog
 from .forget_plan import is_affected
 from .logs import VersionLog, read_definitions
@@ -83,6 +85,23 @@ def sink_named(topology: Topology, name: str) -> DeclaredSink:
             f"{topology.app} has no sink {name!r}", hint=f"its sinks: {', '.join(sinks) or 'none'}"
         )
     return sinks[name]
+
+
+def prepare_sink_resync(
+    admin: Admin, sink: DeclaredSink, report: Report, **options: bool
+) -> PlannedCommand[SinkRepair, SinkRepair]:
+    """It returns what it has done, and waits if workers run. `options`: see `plan_repair`."""
+
+    def apply(_shown: SinkRepair) -> SinkRepair:
+        with outside_errors(sink), open_for_repair(admin, sink) as (writer, facts):
+            plan = plan_repair(facts, **options)  # Time has passed.
+            requests = apply_repair(admin, writer, plan)
+        if facts.has_workers:
+            _wait(admin, plan, requests, report)
+        return plan
+
+    with outside_errors(sink), open_for_repair(admin, sink) as (_, facts):
+        return PlannedCommand(plan_repair(facts, **options), apply)
 
 
 @contextmanager
@@ -245,9 +264,7 @@ def _refuse_later_replays(log: ConnectorLog, move: SinkMoved) -> None:
         )
 
 
-def wait_for_repair(
-    admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Report
-) -> None:
+def _wait(admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Report) -> None:
     """Return when the workers have written the target.
 
     Raises:

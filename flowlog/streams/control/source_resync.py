@@ -21,6 +21,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .connector_log import ConnectorLog, SourceResync
 from .connector_runs import RUNTIME_POSITION, stored_positions
+from .driver import PlannedCommand
 from .erasure_log import ErasureLog
 from .waiting import Patience, Report, wait_for_workers
 
@@ -70,9 +71,24 @@ class SourceRepairFacts:
 class SourceRepair:
     """`steps`: each is an action and its object, for the user."""
 
-    source: DeclaredSource
     takes_snapshot: bool
     steps: Sequence[tuple[str, str]]
+
+
+def prepare_source_resync(
+    admin: Admin, topology: Topology, source: DeclaredSource, report: Report, **options: bool
+) -> PlannedCommand[SourceRepair, bool]:
+    """It returns whether it has waited for a snapshot. `options`: see `plan_source_repair`."""
+    facts = survey_source(admin, topology, source)
+
+    def apply(plan: SourceRepair) -> bool:
+        request = uuid4().hex if plan.takes_snapshot else ""  # It replaces an unfinished one.
+        ConnectorLog(admin, source.app).append(SourceResync(source.name, "", {}, request))
+        if waits := facts.has_workers and plan.takes_snapshot:
+            _wait(admin, source, report)
+        return waits
+
+    return PlannedCommand(plan_source_repair(facts, **options), apply)
 
 
 def survey_source(admin: Admin, topology: Topology, source: DeclaredSource) -> SourceRepairFacts:
@@ -107,7 +123,7 @@ def plan_source_repair(
     if not source.info.has_snapshot or source.info.on_every_worker:
         if accepts_gap and facts.is_removed:
             gap = f"what {source.info.description} has not kept since the removal is missing"
-            return SourceRepair(source, False, [("accept", gap)])
+            return SourceRepair(False, [("accept", gap)])
         raise _cannot_resync(
             f"source {source.name} cannot take a snapshot",
             "add --accept-gap to go on without what it has missed"
@@ -123,7 +139,7 @@ def plan_source_repair(
             f"{source.app} has forgotten keys, and a new snapshot would bring their rows back",
             f"delete these rows in {source.info.description}, and add --erased-at-source",
         )
-    return SourceRepair(source, True, list(_steps(facts)))
+    return SourceRepair(True, list(_steps(facts)))
 
 
 def _steps(facts: SourceRepairFacts) -> Iterator[tuple[str, str]]:
@@ -140,13 +156,7 @@ def _cannot_resync(message: str, hint: str) -> StateError:
     return StateError(message, code="CANNOT_RESYNC", hint=hint)
 
 
-def apply_source_repair(admin: Admin, plan: SourceRepair) -> None:
-    """A later request replaces an unfinished one."""
-    request = uuid4().hex if plan.takes_snapshot else ""
-    ConnectorLog(admin, plan.source.app).append(SourceResync(plan.source.name, "", {}, request))
-
-
-def wait_for_snapshot(admin: Admin, source: DeclaredSource, report: Report) -> None:
+def _wait(admin: Admin, source: DeclaredSource, report: Report) -> None:
     """Return when the rows and the deletes of the last request are committed.
 
     Raises:

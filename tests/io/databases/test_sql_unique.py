@@ -8,7 +8,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.connectors.postponing import RowConflictError
-from flowlog.streams.control.connector_removal import apply_removal, survey_removal
+from flowlog.streams.control.connector_removal import prepare_removal
+from flowlog.streams.control.driver import run_command
 from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder
 from flowlog.testing.workers import WorkerSimulation
@@ -260,8 +261,7 @@ def test_a_postponed_row_does_not_outlive_its_key(lite, monkeypatch, event):
         if event == "reset":
             run(commands.reset(app))
         elif event == "remove":
-            admin = simulation.admin
-            apply_removal(admin, survey_removal(admin, app.topology().connectors[0]))
+            run_command(prepare_removal(simulation.admin, app.topology().connectors[0]))
             assert lite.sql("SELECT * FROM flowlog_postponed") == []
         elif event == "shared resync":
             with opened(lite, str, sink="other") as writer:

@@ -3,26 +3,15 @@
 from contextlib import contextmanager
 from functools import partial
 
-from flowlog.streams.control.connector_removal import apply_removal, survey_removal
+from flowlog.streams.control.connector_removal import prepare_removal
 from flowlog.streams.control.driver import run_command
 from flowlog.streams.control.forget import prepare_forget
 from flowlog.streams.control.forget_plan import plan_forget
 from flowlog.streams.control.rebuild import Rebuild
 from flowlog.streams.control.repartition import prepare_repartition
 from flowlog.streams.control.reset import FROM_START, prepare_reset, survey_reset
-from flowlog.streams.control.sink_resync import (
-    apply_repair,
-    open_for_repair,
-    plan_repair,
-    sink_named,
-    wait_for_repair,
-)
-from flowlog.streams.control.source_resync import (
-    apply_source_repair,
-    plan_source_repair,
-    survey_source,
-    wait_for_snapshot,
-)
+from flowlog.streams.control.sink_resync import prepare_sink_resync
+from flowlog.streams.control.source_resync import prepare_source_resync
 from flowlog.streams.queries.texts import key_from_text
 
 
@@ -84,31 +73,21 @@ def abort(simulation, app):
 
 
 def resync_sink(app, name, **options):
-    def run(admin):
-        with open_for_repair(admin, sink_named(app.topology(), name)) as (writer, facts):
-            plan = plan_repair(facts, **options)
-            requests = apply_repair(admin, writer, plan)
-        if facts.has_workers:
-            wait_for_repair(admin, plan, requests, lambda text: None)
-        return plan
-
-    return run
+    return lambda admin: run_command(
+        prepare_sink_resync(admin, _connector(app, name), _ignore, **options)
+    )
 
 
 def resync_source(app, name, **options):
-    def run(admin):
-        facts = survey_source(admin, app.topology(), _connector(app, name))
-        apply_source_repair(admin, plan_source_repair(facts, **options))
-        if facts.has_workers:
-            wait_for_snapshot(admin, facts.source, lambda text: None)
-
-    return run
+    return lambda admin: run_command(
+        prepare_source_resync(admin, app.topology(), _connector(app, name), _ignore, **options)
+    )
 
 
 def remove_connector(app, name):
     def run(admin):
-        apply_removal(admin, plan := survey_removal(admin, _connector(app, name)))
-        return plan
+        run_command(command := prepare_removal(admin, _connector(app, name)))
+        return command.plan
 
     return run
 
