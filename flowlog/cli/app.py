@@ -53,7 +53,7 @@ from .apps import is_code, load_app
 from .commands import Group
 from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
-from .planned import carry_out, plan_options
+from .planned import carry_out, plan_options, state_dir_option
 from .text import plural
 
 VERSION_COLUMNS = (Column("group"), Column("state"), Column("note"))
@@ -164,11 +164,7 @@ def describe_command(app: str) -> None:
     metavar="POSITION",
     help="Where to start in the input topics: start, end or @TIME.",
 )
-@click.option(
-    "--state-dir",
-    metavar="DIR",
-    help="State directory of the workers on this machine (default flowlog-state).",
-)
+@state_dir_option
 @click.option(
     "--own-topics",
     type=click.Choice(["skip", "reread"]),

@@ -39,18 +39,14 @@ from .apps import load_app_with_login, require_code
 from .commands import Command, confirm
 from .deleting import records_in
 from .output import Column, emit
-from .planned import plan_options
+from .planned import plan_options, state_dir_option
 
 PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
 
 _SWITCH_OPTIONS = (
     click.argument("app"),
-    click.option(
-        "--state-dir",
-        metavar="DIR",
-        help="State directory of the workers on this machine (default flowlog-state).",
-    ),
+    state_dir_option,
     click.option(
         "--http",
         default="127.0.0.1:0",

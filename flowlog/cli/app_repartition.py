@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import click
 
 from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
-from flowlog.streams.control.repartition import prepare_repartition
+from flowlog.streams.control.repartition import apply_repartition, prepare_repartition
 from flowlog.streams.control.repartition_plan import RepartitionPlan, order_warnings
 from flowlog.streams.progress.writers import WRITERS_MAX
 from flowlog.streams.transports.direct.transport import admin_of
@@ -48,8 +49,7 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
         )
     chosen = options.current()
     admin, topology = admin_of(chosen.cluster()), load_app_with_login(app).topology()
-    done_counts: list[int] = []
-    command = prepare_repartition(admin, topology, partitions, done_counts.append)
+    command = prepare_repartition(admin, topology, partitions)
     plan, name = command.plan, topology.app
     emit(chosen, COLUMNS, list(_plan_rows(plan)))
     if plan.is_empty:
@@ -65,13 +65,18 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
         )
     for warning in order_warnings(plan):
         chosen.note(f"warning: {warning}")
-    question = f"the partitions of {name} cannot be merged again"
-    bar = progress("moving state", lambda: sum(done_counts), sum(plan.facts.record_counts.values()))
-    try:
-        carry_out(command, name, question, yes=yes, dry_run=dry_run, during=bar)
-    except ClientError as error:
-        error.hint = "run the same command again; until then workers may refuse to start"
-        raise
+
+    def apply_with_bar(plan: RepartitionPlan) -> None:
+        counts, total = list[int](), sum(plan.facts.record_counts.values())
+        try:
+            with progress("moving state", lambda: sum(counts), total):
+                apply_repartition(admin, plan, counts.append)
+        except ClientError as error:
+            error.hint = "run the same command again; until then workers may refuse to start"
+            raise
+
+    warning = f"the partitions of {name} cannot be merged again"
+    carry_out(replace(command, apply=apply_with_bar), name, warning, yes=yes, dry_run=dry_run)
     chosen.note(f"the state of {name} has {partitions} partitions; start its workers")
 
 

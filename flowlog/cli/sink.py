@@ -6,13 +6,12 @@ from collections.abc import Iterator
 
 import click
 
-from flowlog.streams.control.sink_resync import SinkRepair, prepare_sink_resync, sink_named
+from flowlog.streams.control.sink_resync import SinkRepair, prepare_sink_resync
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .commands import Group
-from .connector_commands import remove_connector, show_steps, topology_of_code
-from .planned import carry_out, plan_options
+from .planned import carry_out, load_connector, plan_options, remove_connector, show_steps
 
 
 @click.group("sink", cls=Group)
@@ -39,7 +38,7 @@ def resync_command(
     run it where a worker could run. It first deletes all rows of a SQL table. The workers write the
     new rows, and the command waits for them if they are running.
     """
-    sink, chosen = sink_named(topology_of_code(app), name), options.current()
+    (_, sink), chosen = load_connector(app, "sink", name), options.current()
     admin = admin_of(chosen.cluster())
     resync = prepare_sink_resync(
         admin, sink, chosen.note, accepts_gap=accept_gap, is_emptied=emptied
@@ -74,4 +73,4 @@ def remove_command(app: str, name: str, yes: bool, dry_run: bool) -> None:
     APP is code that still has the sink (module:attr or file.py[:attr]). No worker may be running the
     sink. The command connects to the target, so run it where a worker could run.
     """
-    remove_connector(sink_named(topology_of_code(app), name), yes=yes, dry_run=dry_run)
+    remove_connector(app, "sink", name, yes=yes, dry_run=dry_run)

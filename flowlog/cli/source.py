@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import click
 
-from flowlog.errors import ConfigError
 from flowlog.streams.control.source_resync import prepare_source_resync
-from flowlog.streams.topology.connectors import DeclaredSource
-from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .commands import Group
-from .connector_commands import remove_connector, show_steps, topology_of_code
-from .planned import carry_out, plan_options
+from .planned import carry_out, load_connector, plan_options, remove_connector, show_steps
 
 
 @click.group("source", cls=Group)
@@ -39,8 +35,8 @@ def resync_command(
     APP is the app's code (module:attr or file.py[:attr]). A worker does the work, and the command
     waits for it if one is running. The app's tables keep their rows meanwhile.
     """
-    topology, chosen = topology_of_code(app), options.current()
-    source, admin = _source_named(topology, name), admin_of(chosen.cluster())
+    (topology, source), chosen = load_connector(app, "source", name), options.current()
+    admin = admin_of(chosen.cluster())
     asked = {"accepts_gap": accept_gap, "is_erased_at_source": erased_at_source}
     resync = prepare_source_resync(admin, topology, source, chosen.note, **asked)
     show_steps(resync.plan.steps)
@@ -61,14 +57,4 @@ def remove_command(app: str, name: str, yes: bool, dry_run: bool) -> None:
     APP is code that still has the source (module:attr or file.py[:attr]). No worker may be running
     the source. The command connects to the other system, so run it where a worker could run.
     """
-    remove_connector(_source_named(topology_of_code(app), name), yes=yes, dry_run=dry_run)
-
-
-def _source_named(topology: Topology, name: str) -> DeclaredSource:
-    sources = {one.name: one for one in topology.connectors if isinstance(one, DeclaredSource)}
-    if name not in sources:
-        raise ConfigError(
-            f"{topology.app} has no source {name!r}",
-            hint=f"its sources: {', '.join(sources) or 'none'}",
-        )
-    return sources[name]
+    remove_connector(app, "source", name, yes=yes, dry_run=dry_run)

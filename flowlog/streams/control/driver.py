@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -24,15 +23,10 @@ class PlannedCommand(Generic[P, R]):
     plan_again: Callable[[], P] | None = None
 
 
-def run_command(
-    command: PlannedCommand[P, R],
-    confirm: Callable[[], None] | None = None,
-    during: AbstractContextManager[object] | None = None,
-) -> R:
-    """`confirm` asks the user, and raises unless they agree. `during` surrounds the changes."""
+def run_command(command: PlannedCommand[P, R], confirm: Callable[[], None] | None = None) -> R:
+    """`confirm` asks the user, and raises unless they agree."""
     plan = command.plan
     if confirm is not None:
         confirm()
         plan = command.plan_again() if command.plan_again else plan
-    with during or nullcontext():
-        return command.apply(plan)
+    return command.apply(plan)

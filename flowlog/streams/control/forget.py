@@ -30,8 +30,20 @@ def prepare_forget(
     admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report
 ) -> PlannedCommand[ForgetPlan, int]:
     """It returns, when all tasks have committed their deletes, how many letters it has dropped."""
-    plan = survey_forget(admin, topology, plan)
-    return PlannedCommand(plan, lambda plan: _apply(admin, topology, plan, pause, report))
+
+    def apply(plan: ForgetPlan) -> int:
+        request = _checked(admin, topology, plan.request)
+        log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
+        positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]
+        ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
+        request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
+        log.append(request)
+        dropped_count = drop_erased_letters(admin, topology, request, waits=False)
+        wait_for_workers(lambda: _waits_for(admin, topology, log, request), pause, report)
+        # Records may have failed before their tasks had read the request.
+        return dropped_count + drop_erased_letters(admin, topology, request, waits=True)
+
+    return PlannedCommand(survey_forget(admin, topology, plan), apply)
 
 
 def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetPlan:
@@ -52,19 +64,6 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
         admin, topology, request, _inputs(admin, topology), inventory.unused_topics
     )
     return ForgetPlan(request, (*plan.steps, *remains))
-
-
-def _apply(admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report) -> int:
-    request = _checked(admin, topology, plan.request)
-    log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
-    positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]
-    ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
-    request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
-    log.append(request)
-    dropped_count = drop_erased_letters(admin, topology, request, waits=False)
-    wait_for_workers(lambda: _waits_for(admin, topology, log, request), pause, report)
-    # Records may have failed before their tasks had read the request.
-    return dropped_count + drop_erased_letters(admin, topology, request, waits=True)
 
 
 def _waits_for(admin: Admin, topology: Topology, log: ErasureLog, request: Erasure) -> str:

@@ -36,13 +36,10 @@ from .topics import internal_config, wait_for_partitions
 
 
 def prepare_repartition(
-    admin: Admin,
-    topology: Topology,
-    partitions: int,
-    on_records: Callable[[int], object] = lambda count: None,
+    admin: Admin, topology: Topology, partitions: int
 ) -> PlannedCommand[RepartitionPlan, None]:
     plan = plan_repartition(survey_repartition(admin, topology), partitions)
-    return PlannedCommand(plan, lambda plan: apply_repartition(admin, plan, on_records))
+    return PlannedCommand(plan, lambda plan: apply_repartition(admin, plan))
 
 
 def survey_repartition(admin: Admin, topology: Topology) -> RepartitionFacts:

@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from flowlog.client.offsets import Partition
-from flowlog.errors import ConfigError
 from flowlog.streams.connectors.postponing import PostponingWriter
 from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkRow, SinkWriter
 from flowlog.streams.connectors.referenced import tables_referring_to
@@ -23,7 +22,6 @@ from flowlog.streams.stored.sink_positions import GENERATION_SIZE, position_of
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.names import application_id
 from flowlog.streams.topology.row_paths import output_topics
-from flowlog.streams.topology.topology import Topology
 
 from .connector_log import ConnectorLog, SinkMoved, SinkReplay
 from .connector_runs import outside_errors
@@ -75,16 +73,6 @@ class SinkRepair:
     empties: bool
     table: str
     gaps: Sequence[str]
-
-
-def sink_named(topology: Topology, name: str) -> DeclaredSink:
-    """Raises ConfigError if the app has no such sink."""
-    sinks = {one.name: one for one in topology.connectors if isinstance(one, DeclaredSink)}
-    if name not in sinks:
-        raise ConfigError(
-            f"{topology.app} has no sink {name!r}", hint=f"its sinks: {', '.join(sinks) or 'none'}"
-        )
-    return sinks[name]
 
 
 def prepare_sink_resync(

@@ -79,7 +79,18 @@ def prepare_source_resync(
     admin: Admin, topology: Topology, source: DeclaredSource, report: Report, **options: bool
 ) -> PlannedCommand[SourceRepair, bool]:
     """It returns whether it has waited for a snapshot. `options`: see `plan_source_repair`."""
-    facts = survey_source(admin, topology, source)
+    held = admin.offset_ranges(admin.partitions([source.name])).values()
+    expires = "delete" in admin.topic_settings(source.name).get("cleanup.policy", "delete")
+    of_sinks = {one.topic.name for one in topology.connectors if one.kind == "sink"}
+    erasures = ErasureLog(admin, source.app).read().requests
+    facts = SourceRepairFacts(
+        source,
+        has_workers=bool(admin.members(source.group)),
+        is_removed=ConnectorLog(admin, source.app).read().removal_of(source.name) is not None,
+        is_stream=source.name in {*topology.stream_topics(), *of_sinks},
+        has_erasures=not all(_spares(one, source.name) for one in erasures),
+        has_expired_keys=expires and any(one.start for one in held),
+    )
 
     def apply(plan: SourceRepair) -> bool:
         request = uuid4().hex if plan.takes_snapshot else ""  # It replaces an unfinished one.
@@ -89,21 +100,6 @@ def prepare_source_resync(
         return waits
 
     return PlannedCommand(plan_source_repair(facts, **options), apply)
-
-
-def survey_source(admin: Admin, topology: Topology, source: DeclaredSource) -> SourceRepairFacts:
-    held = admin.offset_ranges(admin.partitions([source.name])).values()
-    expires = "delete" in admin.topic_settings(source.name).get("cleanup.policy", "delete")
-    of_sinks = {one.topic.name for one in topology.connectors if one.kind == "sink"}
-    erasures = ErasureLog(admin, source.app).read().requests
-    return SourceRepairFacts(
-        source,
-        has_workers=bool(admin.members(source.group)),
-        is_removed=ConnectorLog(admin, source.app).read().removal_of(source.name) is not None,
-        is_stream=source.name in {*topology.stream_topics(), *of_sinks},
-        has_erasures=not all(_spares(one, source.name) for one in erasures),
-        has_expired_keys=expires and any(one.start for one in held),
-    )
 
 
 def _spares(erasure: Erasure, topic: str) -> bool:

@@ -74,19 +74,19 @@ def abort(simulation, app):
 
 def resync_sink(app, name, **options):
     return lambda admin: run_command(
-        prepare_sink_resync(admin, _connector(app, name), _ignore, **options)
+        prepare_sink_resync(admin, connector_named(app, name), _ignore, **options)
     )
 
 
 def resync_source(app, name, **options):
     return lambda admin: run_command(
-        prepare_source_resync(admin, app.topology(), _connector(app, name), _ignore, **options)
+        prepare_source_resync(admin, app.topology(), connector_named(app, name), _ignore, **options)
     )
 
 
 def remove_connector(app, name):
     def run(admin):
-        run_command(command := prepare_removal(admin, _connector(app, name)))
+        run_command(command := prepare_removal(admin, connector_named(app, name)))
         return command.plan
 
     return run
@@ -96,5 +96,5 @@ def _ignore(text):
     pass
 
 
-def _connector(app, name):
+def connector_named(app, name):
     return next(one for one in app.topology().connectors if one.name == name)

@@ -10,7 +10,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.change_survey import survey_change
 from flowlog.streams.control.forget import survey_forget
 from flowlog.streams.control.forget_plan import plan_forget
-from flowlog.streams.control.sink_resync import open_for_repair, plan_repair, sink_named
+from flowlog.streams.control.sink_resync import open_for_repair, plan_repair
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation import commands
@@ -105,7 +105,8 @@ def test_forget_takes_no_routed_topic_for_unused_and_a_streams_resync_has_no_gap
         plan = survey_forget(admin, topology, plan_forget(topology, "a", lambda node: b"a", ()))
         assert "removed step" not in str(plan.steps)
         t.forget("a")
-        with open_for_repair(admin, sink_named(topology, "copy")) as (_, facts):
+        sink = next(one for one in topology.connectors if one.name == "copy")
+        with open_for_repair(admin, sink) as (_, facts):
             assert not plan_repair(facts, is_emptied=True).gaps
         assert ("skip", "sink", "copy") in [step[:3] for step in plan.steps]
 

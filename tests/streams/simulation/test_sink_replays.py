@@ -3,12 +3,7 @@
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.sink_resync import (
-    apply_repair,
-    open_for_repair,
-    plan_repair,
-    sink_named,
-)
+from flowlog.streams.control.sink_resync import apply_repair, open_for_repair, plan_repair
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.connectors import sinking
 from flowlog.streams.runtime.connectors.sink_replays import SinkReplays
@@ -196,7 +191,7 @@ def test_a_letter_that_arrives_after_its_row_was_written_is_refused(monkeypatch)
 
 
 def test_a_resync_does_not_reuse_the_generation_of_a_replay_since_its_plan(mirror):
-    sink = sink_named(mirror.app.topology(), "copy")
+    sink = commands.connector_named(mirror.app, "copy")
     with open_for_repair(mirror.admin, sink) as (writer, facts):
         mirror.replay()
         with pytest.raises(StateError, match="has replayed dead letters"):
