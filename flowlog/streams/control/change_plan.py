@@ -21,6 +21,7 @@ from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
+from .corrections import correction_gaps
 from .findings import ChangeFinding
 from .inventory import Inventory, kind_of
 from .planned_parts import PlannedPart, Way, column_warnings, planned_parts
@@ -33,7 +34,6 @@ from .rebuild_plan import (
     stores_to_keep,
     unfit_stores,
 )
-from .resync import correction_gaps
 from .start_checks import findings
 from .state_changes import unreadable_history
 

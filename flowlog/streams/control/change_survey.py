@@ -16,11 +16,10 @@ from .change_plan import ChangePlan, plan_change, plan_return
 from .changelog_reading import row_messages
 from .history_checks import history_problems
 from .input_checks import input_problems, undeclared_histories
-from .inventory import Inventory, take_inventory
+from .inventory import Inventory, take_inventory, version_inventory
 from .letters import AppLetters
 from .logs import VersionLog, read_definitions
 from .offset_checks import moved_offsets, stranded_records
-from .previous_version import version_inventory
 from .rebuild_input import survey_input
 from .returned_sinks import returned_sinks
 

@@ -31,6 +31,7 @@ from flowlog.streams.topology.names import (
     changelog_topic,
     cron_topic,
     definition_topic,
+    failure_topic,
     reset_topic,
 )
 from flowlog.streams.topology.topology import Topology
@@ -236,6 +237,13 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         return inventory
     unaffected = unaffected_groups(admin, topology, inventory.definition)
     return replace(inventory, unaffected_groups=unaffected)
+
+
+def version_inventory(admin: Admin, app: str) -> Inventory:
+    """Raises NOT_ALLOWED if ACLs hide a part of it."""
+    inventory = take_inventory(admin, app)
+    admin.refuse_hidden({*inventory.unlisted_topics, reset_topic(app), failure_topic(app)})
+    return inventory
 
 
 def _moving_to(admin: Admin, app: str) -> int:

@@ -14,10 +14,10 @@ from flowlog.streams.topology.definition import define, first_migration
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.topology import Topology
 
+from .corrections import plan_corrections
 from .findings import ChangeFinding
 from .inventory import Inventory
 from .rebuild_plan import repeated_calls
-from .resync import plan_corrections
 from .state_changes import migrated_tables
 
 Way = Literal["restart", "rebuild", "reset"]

@@ -21,9 +21,9 @@ from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.stored.positions import last_definition
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.names import application_id, failure_topic, reset_topic
+from flowlog.streams.topology.names import application_id, reset_topic
 
-from .inventory import Inventory, state_folders, take_inventory
+from .inventory import Inventory, state_folders, version_inventory
 from .logs import VersionLog, read_definitions
 from .new_failures import release_letters
 from .reset import delete_resources
@@ -55,13 +55,6 @@ def open_resyncs(admin: Admin, app: str) -> list[Resync]:
     # Workers whose tables have no outputs do not read the requests.
     tables -= {name for name, store in definition.stores.items() if store.outputs == ()}
     return [x for x in requests if x.table in tables and unfinished_partitions(admin, app, x)]
-
-
-def version_inventory(admin: Admin, app: str) -> Inventory:
-    """Raises NOT_ALLOWED if ACLs hide a part of it."""
-    inventory = take_inventory(admin, app)
-    admin.refuse_hidden({*inventory.unlisted_topics, reset_topic(app), failure_topic(app)})
-    return inventory
 
 
 def delete_local_state(admin: Admin, app: str, state_dir: Path | None) -> None:

@@ -30,6 +30,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .change_survey import live_inventory
 from .connector_checks import check_connectors
+from .corrections import refuse_stale_rows, refuse_stale_windows
 from .handover import (
     ProgressPair,
     VersionProgress,
@@ -38,7 +39,7 @@ from .handover import (
     progress_of,
     timed_topics,
 )
-from .inventory import state_folders, take_inventory
+from .inventory import state_folders, take_inventory, version_inventory
 from .letters import AppLetters
 from .logs import VersionLog, mark_partly_built
 from .new_failures import release_letters
@@ -50,7 +51,6 @@ from .previous_version import (
     delete_version,
     open_resyncs,
     request_corrections,
-    version_inventory,
 )
 from .rebuild_input import input_gaps, refuse_gaps, survey_input
 from .rebuild_plan import (
@@ -60,7 +60,7 @@ from .rebuild_plan import (
     RebuildPlan,
     plan_rebuild,
 )
-from .resync import refuse_stale_rows, refuse_stale_windows, wait_for_resyncs
+from .resync import wait_for_resyncs
 from .returned_sinks import returned_sinks
 from .switch import VersionSwitch
 from .waiting import Pause, Report

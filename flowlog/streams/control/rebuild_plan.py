@@ -34,10 +34,10 @@ from flowlog.streams.topology.sends import sent_topics
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
 
 from .carried_letters import LetterCarrier
+from .corrections import correction_gaps
 from .inventory import Inventory
 from .letters import refuse_unsent_commands
 from .rebuild_input import InputFacts, history_topics, input_gaps, refuse_gaps, refuse_split_keys
-from .resync import correction_gaps
 from .state_changes import event_problems
 
 WALL_CLOCK_HINT: Final = (

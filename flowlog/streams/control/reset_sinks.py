@@ -24,8 +24,8 @@ from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
 from .changelog_pair import ChangelogPair
+from .corrections import row_layout
 from .inventory import Inventory
-from .resync import row_layout
 
 BATCH_ROWS: Final = 20_000
 

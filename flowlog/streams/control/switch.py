@@ -17,14 +17,15 @@ from flowlog.streams.topology.names import application_id, changelog_topic, cron
 from flowlog.streams.topology.topology import Topology
 
 from .connector_checks import check_connectors, sinks_behind
+from .corrections import plan_corrections
 from .handover import VersionProgress
+from .inventory import version_inventory
 from .kept_state import KeptState
 from .logs import read_definitions
 from .new_failures import BuildFailures
 from .pending_results import PendingResults
-from .previous_version import open_resyncs, version_inventory
+from .previous_version import open_resyncs
 from .rebuild_plan import RebuildOptions, RebuildPlan, check_kept
-from .resync import plan_corrections
 
 SHORT_ROUND_S: Final = 5.0
 
