@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from flowlog.base.clock import Clock
+from flowlog.client.bounded import Clock
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.streams.topology.connectors import DeclaredConnector
 
