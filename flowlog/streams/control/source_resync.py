@@ -5,14 +5,13 @@ The command only appends a request to the connector log. `runtime/connectors/res
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from uuid import uuid4
 
 import msgspec
 
-from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
@@ -22,11 +21,11 @@ from flowlog.streams.topology.topology import Topology
 
 from .connector_log import ConnectorLog, SourceResync
 from .connector_runs import RUNTIME_POSITION, stored_positions
+from .driver import PlannedCommand
 from .erasure_log import ErasureLog
-from .sink_resync import PATIENCE_S
+from .waiting import Patience, Report, wait_for_workers
 
 RESYNC_POSITION: Final = RUNTIME_POSITION + "resync"
-POLL_S: Final = 1.0
 
 
 class SnapshotProgress(msgspec.Struct, frozen=True):
@@ -72,17 +71,19 @@ class SourceRepairFacts:
 class SourceRepair:
     """`steps`: each is an action and its object, for the user."""
 
-    source: DeclaredSource
     takes_snapshot: bool
     steps: Sequence[tuple[str, str]]
 
 
-def survey_source(admin: Admin, topology: Topology, source: DeclaredSource) -> SourceRepairFacts:
+def prepare_source_resync(
+    admin: Admin, topology: Topology, source: DeclaredSource, report: Report, **options: bool
+) -> PlannedCommand[SourceRepair, bool]:
+    """It returns whether it has waited for a snapshot. `options`: see `plan_source_repair`."""
     held = admin.offset_ranges(admin.partitions([source.name])).values()
     expires = "delete" in admin.topic_settings(source.name).get("cleanup.policy", "delete")
     of_sinks = {one.topic.name for one in topology.connectors if one.kind == "sink"}
     erasures = ErasureLog(admin, source.app).read().requests
-    return SourceRepairFacts(
+    facts = SourceRepairFacts(
         source,
         has_workers=bool(admin.members(source.group)),
         is_removed=ConnectorLog(admin, source.app).read().removal_of(source.name) is not None,
@@ -90,6 +91,15 @@ def survey_source(admin: Admin, topology: Topology, source: DeclaredSource) -> S
         has_erasures=not all(_spares(one, source.name) for one in erasures),
         has_expired_keys=expires and any(one.start for one in held),
     )
+
+    def apply(plan: SourceRepair) -> bool:
+        request = uuid4().hex if plan.takes_snapshot else ""  # It replaces an unfinished one.
+        ConnectorLog(admin, source.app).append(SourceResync(source.name, "", {}, request))
+        if waits := facts.has_workers and plan.takes_snapshot:
+            _wait(admin, source, report)
+        return waits
+
+    return PlannedCommand(plan_source_repair(facts, **options), apply)
 
 
 def _spares(erasure: Erasure, topic: str) -> bool:
@@ -109,7 +119,7 @@ def plan_source_repair(
     if not source.info.has_snapshot or source.info.on_every_worker:
         if accepts_gap and facts.is_removed:
             gap = f"what {source.info.description} has not kept since the removal is missing"
-            return SourceRepair(source, False, [("accept", gap)])
+            return SourceRepair(False, [("accept", gap)])
         raise _cannot_resync(
             f"source {source.name} cannot take a snapshot",
             "add --accept-gap to go on without what it has missed"
@@ -125,7 +135,7 @@ def plan_source_repair(
             f"{source.app} has forgotten keys, and a new snapshot would bring their rows back",
             f"delete these rows in {source.info.description}, and add --erased-at-source",
         )
-    return SourceRepair(source, True, list(_steps(facts)))
+    return SourceRepair(True, list(_steps(facts)))
 
 
 def _steps(facts: SourceRepairFacts) -> Iterator[tuple[str, str]]:
@@ -142,39 +152,26 @@ def _cannot_resync(message: str, hint: str) -> StateError:
     return StateError(message, code="CANNOT_RESYNC", hint=hint)
 
 
-def apply_source_repair(admin: Admin, plan: SourceRepair) -> None:
-    """A later request replaces an unfinished one."""
-    request = uuid4().hex if plan.takes_snapshot else ""
-    ConnectorLog(admin, plan.source.app).append(SourceResync(plan.source.name, "", {}, request))
-
-
-def wait_for_snapshot(admin: Admin, source: DeclaredSource, report: Callable[[str], None]) -> None:
+def _wait(admin: Admin, source: DeclaredSource, report: Report) -> None:
     """Return when the rows and the deletes of the last request are committed.
 
     Raises:
         ClientError: TIMED_OUT; the workers are gone, or the snapshot makes no progress.
     """
-    log, clock = ConnectorLog(admin, source.app), admin.clock
-    before, reported, progress_s = None, "", clock.monotonic_s()
-    while True:
+    log, before = ConnectorLog(admin, source.app), None
+    patience = Patience(admin.clock, source, "Do the workers run, and with this release?")
+
+    def work_left() -> str:
+        nonlocal before
         positions = stored_positions(admin, source)
-        progress, is_busy = progress_in(positions), positions != before
+        progress, has_moved, before = progress_in(positions), positions != before, positions
         if progress.request != log.read().last_snapshot_request(source.name):
-            text, is_busy = "waiting for the source's worker", False
-        elif progress.starts is None:
-            return
-        elif SNAPSHOT_POSITION in positions:
-            text, is_busy = "deleting the vanished keys", bool(admin.members(source.group))
-        else:
-            text = "taking the snapshot"
-        if text != reported:
-            report(reported := text)
-        before, progress_s = positions, clock.monotonic_s() if is_busy else progress_s
-        if clock.monotonic_s() - progress_s > PATIENCE_S:
-            raise ClientError(
-                f"source {source.name} makes no progress",
-                code=TIMED_OUT,
-                hint="the resync stays in force. Do the workers run, and with this release?",
-                try_command=f"flowlog doctor {source.app}",
-            )
-        clock.sleep(POLL_S)
+            return "waiting for the source's worker"
+        if progress.starts is None:
+            return ""
+        is_deleting = SNAPSHOT_POSITION in positions
+        if admin.members(source.group) if is_deleting else has_moved:
+            patience.note_progress()
+        return "deleting the vanished keys" if is_deleting else "taking the snapshot"
+
+    wait_for_workers(work_left, patience.pause, report, of_connector=True)
