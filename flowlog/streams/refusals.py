@@ -148,6 +148,15 @@ def unfinished_walk(table: str) -> StateError:
     )
 
 
+def unfinished_results(step: str) -> StateError:
+    """For code that would read a table's rows while some of its closed windows are not emitted."""
+    return StateError(
+        f"{step} was stopped while it emitted many results that fell due together",
+        code="CANNOT_MIGRATE",
+        hint="let the previous code emit the rest, which takes seconds, and then start this code",
+    )
+
+
 def switch_blocked(reason: str, hint: str, command: str = "") -> StateError:
     """The next version cannot take over yet. What has been built of it is kept."""
     return StateError(reason, code="SWITCH_BLOCKED", hint=hint, try_command=command)

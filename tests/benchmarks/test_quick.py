@@ -63,6 +63,12 @@ def test_the_benchmark_of_worker_metrics_prints_their_cost() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_benchmark_of_bursts_gets_each_result_once() -> None:
+    assert "1,000 timers fire" in _run("benchmarks.bursts")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_benchmark_of_indexes_prints_its_table() -> None:
     assert "| ranking |" in _run("benchmarks.indexes")
 

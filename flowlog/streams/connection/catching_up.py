@@ -23,6 +23,7 @@ from flowlog.streams.control.state_changes import unfinished_walks
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
+from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.connectors import DeclaredConnector
@@ -198,16 +199,16 @@ class CatchUp:
         return f"the history of {min(left)}" if left else ""
 
     def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
-        self._committed |= self._commits(self._topology.app, ends)
-        return _behind(self._committed, ends, gaps)
+        found = self._view.commits(self._topology.app, [(one.topic, one.number) for one in ends])
+        self._committed |= {Partition(one.topic, one.partition): one.offset for one in found}
+        positions = filter(None, (decode_position(one.metadata, one.offset) for one in found))
+        owed = (f"the results of {one.due[0].step}" for one in positions if one.due)
+        return _behind(self._committed, ends, gaps) or next(owed, "")
 
     def _unwritten_rows(self, sink: DeclaredConnector, ends: Offsets, gaps: _Gaps) -> str:
-        behind = _behind(self._commits(sink.group, ends), ends, gaps)
+        found = self._view.commits(sink.group, [(one.topic, one.number) for one in ends])
+        behind = _behind({Partition(x.topic, x.partition): x.offset for x in found}, ends, gaps)
         return behind and f"sink {sink.name} to write {behind}"
-
-    def _commits(self, group: str, parts: Offsets) -> Offsets:
-        found = self._view.commits(group, [(part.topic, part.number) for part in parts])
-        return {Partition(one.topic, one.partition): one.offset for one in found}
 
     def _open_transaction(self, ends: Offsets) -> str:
         """A commit's markers reach its partitions one by one."""

@@ -164,8 +164,8 @@ def progress_of(
         part = Partition(entry.topic, entry.partition)
         position = decode_position(entry.metadata)
         if part in offsets and position is not None:
-            if any(one.partition >= 0 for one in position.backfills):
-                return VersionProgress()  # Its offsets do not show what it has yet to read.
+            if position.due or any(one.partition >= 0 for one in position.backfills):
+                return VersionProgress()  # Its offsets do not show what it has yet to do.
             offsets[part] = entry.offset
             finished[part] = position.finished
             times[part] = position.stream_time_ms

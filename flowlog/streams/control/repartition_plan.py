@@ -185,9 +185,9 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
 def _refuse_unfinished_work(facts: RepartitionFacts) -> None:
     app, read = facts.inventory.app, facts.topology.source_topics()
     positions = (one for (topic, _), one in facts.inventory.positions.items() if topic in read)
-    if any(one.backfills or one.walks for one in positions):
+    if any(one.backfills or one.walks or one.due for one in positions):
         raise _refusal(
-            f"a migration or a backfill of {app} is not complete",
+            f"a migration, a backfill or a burst of results of {app} is not complete",
             "run its workers until it is; if they cannot start, reset the app",
         )
 

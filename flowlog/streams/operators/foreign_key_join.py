@@ -19,7 +19,8 @@ tells when a version can be forgotten; see `ForeignKeyResults`.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, Literal
 
 from flowlog.streams.records import Tombstone
@@ -29,6 +30,7 @@ from flowlog.streams.state.entry import (
     TIMESTAMP_BYTES,
     Flushed,
     StoreCache,
+    Update,
     pack_value,
     unpack_value,
 )
@@ -50,6 +52,10 @@ Answer = tuple[bytes | None, Version]
 
 NO_FOREIGN_KEY: Final = b"\x00flowlog.none\x00"
 """A row without a foreign key is sent under this prefix plus its own key."""
+
+UNANSWERED: Final = b"\xff" * 4
+"""No foreign key has this length."""
+PAGE_ROWS: Final = 1_000
 
 _VERSION: Final = struct.Struct(">qq")
 _SUBSCRIPTION: Final = struct.Struct(">qq??I")
@@ -137,6 +143,7 @@ class Subscriptions(Operator):
     In the store, and the same in the changelog:
 
         foreign key length, uint32 | foreign key … | left key …  ->  version | left value …
+        0xFFFFFFFF | foreign key …  ->  left key …      the rows from this one on are still to be answered
     """
 
     def __init__(
@@ -161,6 +168,16 @@ class Subscriptions(Operator):
         self._on_failure = on_failure
         self._rows: dict[bytes | None, dict[bytes, Row]] = {}
         self._changed: dict[bytes, None] = {}
+        self._unanswered = {
+            key[len(UNANSWERED) :]: unpack_value(stored)[1]
+            for key, stored in store.scan(UNANSWERED, None)
+        }
+        """By changed foreign key, the first left key that lacks its answer."""
+        self._stored_unanswered = dict(self._unanswered)
+        self._answered: dict[bytes, Collection[bytes]] = {}
+        """By such a foreign key, the left keys that changed with it, and so have their answers."""
+        self._commit_count = 0
+        self.due = self._answers() if self._unanswered else None
 
     def process(self, rows: Iterable[Any], side: int = LEFT) -> None:
         """Take `Subscription`s by foreign key (left), or the keys whose rows changed (right)."""
@@ -187,23 +204,55 @@ class Subscriptions(Operator):
                     value = None if encoded is None else _VERSION.pack(*version) + encoded
                     _write(flushed, stored_key, value, timestamp_ms)
                 if not has_moved:
-                    self._answer(flushed, row)
+                    flushed.updates += self._answer(row)
         for foreign_key in self._changed:
-            answered = self._rows.get(foreign_key, {})
-            prefix = _prefix(foreign_key)
-            for stored_key, stored in self._store.scan(prefix, prefix_end(prefix)):
-                left_key = stored_key[len(prefix) :]
-                if left_key not in answered:
-                    timestamp_ms, value = unpack_value(stored)
-                    version = _VERSION.unpack_from(value)
-                    subscription = (left_key, value[_VERSION.size :], version, False)
-                    row = (foreign_key, subscription, timestamp_ms, None, timestamp_ms)
-                    self._answer(flushed, row)
+            self._unanswered[foreign_key] = b""
+            self._answered[foreign_key] = self._rows.get(foreign_key, {})
         self._rows.clear()
         self._changed.clear()
+        if self._unanswered and self.due is None:
+            flushed.updates += self._first_step(self._answers())
+        for foreign_key in sorted(self._stored_unanswered.keys() - self._unanswered.keys()):
+            _write(flushed, UNANSWERED + foreign_key, None, 0)
+        for foreign_key, left_key in sorted(
+            self._unanswered.items() - self._stored_unanswered.items()
+        ):
+            _write(flushed, UNANSWERED + foreign_key, left_key, 0)
+        self._stored_unanswered = dict(self._unanswered)
         return flushed
 
-    def _answer(self, flushed: Flushed, row: Row) -> None:
+    def _answers(self) -> Iterator[Update]:
+        """For the stored rows of the changed foreign keys. Commits may come between two of them."""
+        unanswered = self._unanswered
+        while unanswered:
+            for foreign_key in list(unanswered):
+                while foreign_key in unanswered:
+                    yield from self._next_answers(foreign_key)
+
+    def _next_answers(self, foreign_key: bytes) -> Iterator[Update]:
+        prefix, next_key = _prefix(foreign_key), self._unanswered[foreign_key]
+        rows = list(islice(self._store.scan(prefix + next_key, prefix_end(prefix)), PAGE_ROWS))
+        answered, commit_count = self._answered.get(foreign_key, ()), self._commit_count
+        for stored_key, stored in rows:
+            left_key = stored_key[len(prefix) :]
+            self._unanswered[foreign_key] = left_key + b"\0"
+            if left_key not in answered:
+                timestamp_ms, value = unpack_value(stored)
+                subscription = left_key, value[_VERSION.size :], _VERSION.unpack_from(value), False
+                yield from self._answer(
+                    (foreign_key, subscription, timestamp_ms, None, timestamp_ms)
+                )
+                if self._commit_count != commit_count:
+                    return  # The foreign key's row may have changed again.
+        if len(rows) < PAGE_ROWS:
+            del self._unanswered[foreign_key]
+            self._answered.pop(foreign_key, None)
+
+    def written(self, stream_time_ms: int) -> None:
+        self._commit_count += 1
+
+    def _answer(self, row: Row) -> tuple[Update, ...]:
+        """No answer if the join function fails."""
         foreign_key, (left_key, encoded, version, _), left_ms, _, _ = row
         # Looked up for each left row: `join` may change what it is given.
         right, right_ms = (None, -1) if foreign_key is None else self._right(foreign_key)
@@ -215,8 +264,8 @@ class Subscriptions(Operator):
                     result = self._encode(joined)
             except Exception as error:
                 self._on_failure(error, row)
-                return
-        flushed.updates.append((left_key, (result, version), max(left_ms, right_ms), None, None))
+                return ()
+        return ((left_key, (result, version), max(left_ms, right_ms), None, None),)
 
 
 class ForeignKeyResults(Table):

@@ -8,7 +8,8 @@ a new operator on the store, so an operator must keep nothing beyond a `flush` t
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Any
+from itertools import islice
+from typing import Any, ClassVar
 
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
 
@@ -23,6 +24,9 @@ Results = Sequence[Any]
 class Operator:
     """One partition of a step. The defaults are those of a step that keeps and emits nothing."""
 
+    step_rows: ClassVar[int] = 20_000
+    """How many results or expired rows it handles at once, if more fall due together."""
+
     def __init__(self, cache_entries: int = CACHE_ENTRIES) -> None:
         self.cache_entries = cache_entries
         """How many rows it may keep in memory. The task changes it between commits."""
@@ -34,6 +38,11 @@ class Operator:
         """Rows that came too late. The task takes them after each `process`."""
         self.partly_late: list[Row] = []
         """Like `late`, for rows that missed only some of their windows."""
+        self.due: Iterator[Any] | None = None
+        """The results that `advance` or `flush` has left for later. The task takes them in steps, with
+        commits in between, and then resets this. It does not call `advance` until then."""
+        self.is_expiring = False
+        """Whether it has deleted only some of its expired rows, so that a commit is due."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
         self.fired_ms = -1
@@ -57,6 +66,12 @@ class Operator:
     def advance(self, stream_time_ms: int) -> Results | None:
         """Take the step's time; return what that makes due, if anything."""
         return None
+
+    def resume_due(self, stream_time_ms: int, count: int) -> None:
+        """An earlier task has emitted so many results of `advance` to this time: make the rest `due`.
+
+        The operator was built with the time before that call.
+        """
 
     def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[Results]:
         """Fire the wall-clock timers that are due, one for each item that is taken."""
@@ -92,6 +107,13 @@ class Operator:
 
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored."""
+
+    def _first_step(self, results: Iterator[Any]) -> list[Any]:
+        """The first of these results. If there may be more, they are `due`."""
+        first = list(islice(results, self.step_rows))
+        if len(first) == self.step_rows:
+            self.due = results
+        return first
 
 
 class Table(Operator):

@@ -110,8 +110,6 @@ class SpanTable(WindowedFold):
         self._number = count()
         self._open: list[tuple[int, int, Span]] = []  # a heap, by an end that may have moved since
         self._closed: deque[Span] = deque()
-        self._expired: list[bytes] = []
-        self._expired_before_ms = 0
         self._waiting: Waiting[Span] = Waiting(emit.every_ms)
         self._restore(stream_time_ms - self._wait_ms)
 
@@ -158,10 +156,9 @@ class SpanTable(WindowedFold):
 
     def advance(self, stream_time_ms: int) -> list[Update]:
         """Return the updates to emit at this stream time, ordered by window end, then by key."""
-        closed = sorted(self._close(stream_time_ms - self._wait_ms), key=_by_end)
-        self._closed.extend(closed)
         if self._emit.when is When.CLOSE:
-            return [self._last(span) for span in closed if not span.is_hidden]
+            return self._first_step(self._final_updates(stream_time_ms))
+        closed = list(self._close(stream_time_ms - self._wait_ms))
         if self._emit.when is When.TIME:
             due = {*self._waiting.due(stream_time_ms, takes_all=self.releases_updates)}
             due.update(span for span in closed if self._waiting.forget(span) is not None)
@@ -175,19 +172,30 @@ class SpanTable(WindowedFold):
         ends = [span.end_ms for _, _, span in self._open if not span.is_gone]
         return max(ends) + self._wait_ms + 1 if ends else None
 
+    def _final_updates(self, stream_time_ms: int) -> Iterator[Update]:
+        closed = self._close(stream_time_ms - self._wait_ms)
+        return (self._last(span) for span in closed if not span.is_hidden)
+
     def _last(self, span: Span) -> Update:
         return self._final(self._readers_key(span), self._state_of(span), span.timestamp_ms)
 
     def _close(self, before_ms: int) -> Iterator[Span]:
-        """Remove and yield the open windows that end before `before_ms`."""
-        while self._open and self._open[0][0] < before_ms:
-            _, _, span = heapq.heappop(self._open)
-            if span.is_gone:
-                continue
-            if span.end_ms < before_ms:
-                yield span
-            else:
-                heapq.heappush(self._open, (span.end_ms, next(self._number), span))
+        """Close and yield the open windows that end before `before_ms`, by end and then by key."""
+        heap = self._open
+        while heap and (end_ms := heap[0][0]) < before_ms:
+            closed = []
+            while heap and heap[0][0] == end_ms:
+                _, _, span = heapq.heappop(heap)
+                if span.is_gone:
+                    continue
+                if span.end_ms == end_ms:
+                    closed.append(span)
+                else:
+                    heapq.heappush(heap, (span.end_ms, next(self._number), span))
+            if len(closed) > 1:
+                closed.sort(key=_by_end)
+            self._closed += closed
+            yield from closed
 
     def _updates_of(self, span: Span) -> Iterator[Update]:
         """Yield tombstones for the emitted windows that this one replaces, then its update."""
@@ -206,7 +214,7 @@ class SpanTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed = Flushed()
+        flushed, self._flushed_count = Flushed(), len(self._dirty)
         # Deletions first: another window may now have the same start and end.
         spans = [entry for entry in self._dirty if isinstance(entry, Span)]
         for span in sorted(spans, key=lambda span: not span.is_gone):
@@ -274,13 +282,11 @@ class SpanTable(WindowedFold):
     def _expire(self, stream_time_ms: int) -> None:
         """Have the next commit delete windows past retention, from store and changelog alike."""
         before_ms = stream_time_ms - self._retention_ms
-        if before_ms < self._expired_before_ms + self._retention_ms // 8:
+        self.is_expiring = False
+        if before_ms < self._expired_before_ms + self._retention_ms // 8 or self.due is not None:
             return
         begin, end = pack_start(self._expired_before_ms), pack_start(before_ms)
-        self._expired += [key for key, _ in self._store.scan(begin, end)]
-        begin, end = flagged(begin, HIDDEN), flagged(end, HIDDEN)
-        self._expired += [key for key, _ in self._store.scan(begin, end)]
-        self._expired_before_ms = before_ms
+        self._expire_rows(before_ms, (begin, end), (flagged(begin, HIDDEN), flagged(end, HIDDEN)))
 
     def _restore(self, open_from_ms: int) -> None:
         """List the windows of the store that are open or needed."""

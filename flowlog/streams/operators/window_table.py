@@ -6,9 +6,12 @@ windows are dictionaries by start; they are checked for closing once per batch.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from math import gcd
+from operator import attrgetter
 from typing import Any
 
 from flowlog.streams.records import UNSET, Tombstone
@@ -79,8 +82,6 @@ class WindowTable(WindowedFold):
             start for start in self._stored_starts if self._close_ms(start) > stream_time_ms
         )
         self._dirty: list[Entry] = []
-        self._expired: list[bytes] = []
-        self._expired_before_ms = 0
         self._waiting: Waiting[bytes] = Waiting(emit.every_ms)
         for noted_key, (since_ms, _) in self._noted.items():
             self._waiting.note(unflagged(noted_key), since_ms)
@@ -262,12 +263,16 @@ class WindowTable(WindowedFold):
 
     def advance(self, stream_time_ms: int) -> list[Update]:
         """Return the updates to emit at this stream time, ordered by window start, then by key."""
-        closed = self._close(stream_time_ms)
         if self._emit.when is When.CLOSE:
-            return [update for start_ms in closed for update in self._final_values(start_ms)]
+            return self._first_step(self._final_updates(stream_time_ms))
+        closed = self._close(stream_time_ms)
         if self._emit.when is When.TIME:
             return [self._latest(key) for key in sorted(self._due(closed, stream_time_ms))]
         return self._take_changes()
+
+    def _final_updates(self, stream_time_ms: int) -> Iterator[Update]:
+        pages = chain.from_iterable(map(self._pages_of, self._close(stream_time_ms)))
+        return chain.from_iterable(pages)
 
     def _close(self, stream_time_ms: int) -> list[int]:
         """The starts of the windows that close now."""
@@ -300,7 +305,7 @@ class WindowTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed = Flushed()
+        flushed, self._flushed_count = Flushed(), len(self._dirty)
         encode = self._serde.encode
         updates = flushed.updates if self._emit.when is When.COMMIT else None
         result = self._fold.result
@@ -395,16 +400,29 @@ class WindowTable(WindowedFold):
         if self._dirty and (kept := {key: e for key, e in entries.items() if e.is_dirty}):
             self._windows[start_ms] = kept
 
-    def _final_values(self, start_ms: int) -> Iterable[Update]:
-        entries = self._windows.get(start_ms, {})
-        start = pack_start(start_ms)
-        if start_ms not in self._complete:
-            entries = entries.copy()
-            for stored_key, stored in self._store.scan(start, pack_start(start_ms + 1)):
-                if (key := stored_key[START_BYTES:]) not in entries:
-                    timestamp_ms, encoded = unpack_value(stored)
-                    entries[key] = Entry(key, self._serde.decode(encoded), timestamp_ms)
-        found = [one for key in sorted(entries) if (one := entries[key]).value is not UNSET]
+    def _pages_of(self, start_ms: int) -> Iterator[list[Update]]:
+        """A closed window's final values by key. Commits may come between two pages."""
+        cached, start = self._windows.get(start_ms, {}), pack_start(start_ms)
+        keys, at = sorted(cached), 0
+        begin, end = start, pack_start(start_ms + 1)
+        has_stored = start_ms not in self._complete
+        while has_stored or at < len(keys):
+            rows = list(islice(self._store.scan(begin, end), self.step_rows)) if has_stored else []
+            if has_stored := len(rows) == self.step_rows:
+                begin = rows[-1][0] + b"\0"
+                until = bisect_left(keys, begin[START_BYTES:], at)
+            else:
+                until = len(keys) if rows else at + self.step_rows
+            page, at = [cached[key] for key in keys[at:until]], until
+            if rows:
+                for stored_key, stored in rows:
+                    if (key := stored_key[START_BYTES:]) not in cached:
+                        timestamp_ms, encoded = unpack_value(stored)
+                        page.append(Entry(key, self._serde.decode(encoded), timestamp_ms))
+                page.sort(key=attrgetter("key"))
+            yield self._final_values([one for one in page if one.value is not UNSET], start)
+
+    def _final_values(self, found: Sequence[Entry], start: bytes) -> list[Update]:
         if self._fold.result is not None:
             return [self._final(one.key + start, one.value, one.timestamp_ms) for one in found]
         return [(one.key + start, one.value, one.timestamp_ms, None, None) for one in found]
@@ -416,9 +434,8 @@ class WindowTable(WindowedFold):
         a broker would compare with its own clock.
         """
         before_ms = stream_time_ms - self._window.retention_ms + 1
-        if before_ms < self._expired_before_ms + self._window.size_ms:
+        self.is_expiring = False
+        if before_ms < self._expired_before_ms + self._window.size_ms or self.due is not None:
             return
-        begin = pack_start(self._expired_before_ms)
-        self._expired += [key for key, _ in self._store.scan(begin, pack_start(before_ms))]
-        self._expired_before_ms = before_ms
+        self._expire_rows(before_ms, (pack_start(self._expired_before_ms), pack_start(before_ms)))
         self._stored_starts = {start for start in self._stored_starts if start >= before_ms}

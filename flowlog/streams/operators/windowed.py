@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from itertools import count
+from itertools import count, islice
 from typing import Any, Generic, TypeVar
 
 from flowlog.streams.records import UNSET, Tombstone
@@ -42,6 +42,12 @@ class WindowedFold(Operator):
         self._changelog_key_of = changelog_key_of
         self._dirty: list[Entry] = []
         self._changes: list[Update] = []
+        self._expired: list[bytes] = []
+        """The stored keys that the next commit deletes."""
+        self._expired_before_ms = 0
+        self._expiry_cursors: dict[bytes, bytes] = {}
+        """While expired rows are left: by the start of each range of keys, where the range goes on."""
+        self._flushed_count = 0
         # The stored entries for suppressed windows: since when, and the operator's payload.
         self._noted = {
             stored_key: unpack_value(stored) for stored_key, stored in store.scan(HIDDEN_END, None)
@@ -81,6 +87,14 @@ class WindowedFold(Operator):
 
     # Emitting
 
+    def resume_due(self, stream_time_ms: int, count: int) -> None:
+        if self._emit.when is When.CLOSE:
+            self.due = islice(self._final_updates(stream_time_ms), count, None)
+
+    def _final_updates(self, stream_time_ms: int) -> Iterator[Update]:
+        """Close the windows that this time closes. Their order depends only on what is stored."""
+        raise NotImplementedError
+
     def _update(self, key: bytes, entry: Entry) -> Update:
         """The update for a window's current value."""
         state, timestamp_ms = entry.value, entry.timestamp_ms
@@ -117,6 +131,21 @@ class WindowedFold(Operator):
             flushed.changes.append((stored_key, None))
             flushed.changelog.append((self._changelog_key_of(stored_key), None, 0))
         self._noted = noted
+
+    def _expire_rows(self, before_ms: int, *ranges: tuple[bytes, bytes]) -> None:
+        """Have the next commit delete the keys in these ranges, or so many that it keeps up with new rows."""
+        limit, cursors = self.step_rows + self._flushed_count, self._expiry_cursors
+        has_begun, has_more = bool(cursors), False
+        for begin, end in ranges:
+            rows = islice(self._store.scan(cursors.get(begin, begin), end), limit)
+            if keys := [key for key, _ in rows]:
+                self._expired += keys
+                cursors[begin] = keys[-1] + b"\0"
+                has_more |= len(keys) == limit
+        self.is_expiring = has_begun or has_more
+        if not has_more:
+            self._expired_before_ms = before_ms
+            cursors.clear()
 
     @property
     def _notes_changes(self) -> bool:

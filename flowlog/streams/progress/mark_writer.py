@@ -66,6 +66,8 @@ class MarkWriter:
         self.sent: dict[str, SentTime] = {}
         self.backfilled: Collection[str] = ()
         """The topics that get earlier records, however far the task is in its input."""
+        self.owes_results = False
+        """Whether a step has yet to emit results that the task's time has made due."""
         self.progress_topics = tuple(one.name for one in plan.writes if one.reports_progress)
         """The topics whose marks also say how far the task has read its input."""
         self._plan, self._upstream, self._inputs, self._outbox = plan, upstream, inputs, outbox
@@ -194,6 +196,12 @@ class MarkWriter:
             if topic in self.backfilled:
                 time_ms = processed_ms = self.sent[topic].time_ms
                 state = BEHIND
+            if self.owes_results:
+                time_ms, processed_ms, state = (
+                    -1,
+                    -1,
+                    BEHIND,
+                )  # Readers keep the time that they have.
             if self._marked.get(topic) != (time_ms, state, batch_count):
                 self._marked[topic] = time_ms, state, batch_count
                 mark = pack_mark(written.number, time_ms, state)

@@ -94,7 +94,7 @@ class TaskProgress:
         self.finished = 0
         """The drain request that the task has met."""
         self.is_held = False
-        """Whether its time stands still, because it walks over its rows."""
+        """Whether its time stands still, because a job holds it."""
         self.defers_marks = False
         self.alerts: list[Alert] = []
         """For the log; whoever writes them clears the list."""

@@ -35,11 +35,15 @@ class LockstepLoop(TaskLoop):
         tasks = self._tasks.running.values()
         if any(task.calls.is_waiting or task.calls.is_running for task in tasks):
             return self._steps.check_wait_s()
+        is_waiting = bool(self._scheduler.unfinished())
+        has_new_job = not is_waiting and any(task.shares.holds_input for task in tasks)
+        if self._scheduler.is_busy or has_new_job:
+            return 0.0
         if self.holds_commits:
             return inf
-        if self._has_more_work or self._scheduler.is_busy or any(map(_has_work, tasks)):
+        if self._has_more_work or any(map(_has_work, tasks)):
             return 0.0
-        if self._scheduler.unfinished():
+        if is_waiting:
             return self.begin_pause()
         if any((time := task.progress.upstream.time) and time.is_any_settling for task in tasks):
             return self.begin_pause()

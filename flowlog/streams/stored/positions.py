@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from flowlog.streams.formats import EXTENDED_FORMAT, FORMAT, UNNUMBERED, check_format
+from flowlog.streams.formats import DUE_FORMAT, EXTENDED_FORMAT, FORMAT, UNNUMBERED, check_format
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 from .erasures import NO_ERASURE, ErasureProgress
@@ -76,6 +76,19 @@ class RowWalk(msgspec.Struct, frozen=True, array_like=True):
     cursor: RowCursor = RowCursor()
 
 
+class DueResults(msgspec.Struct, frozen=True, array_like=True):
+    """A step that owes results, or waits for those of an earlier step; see `jobs.due_results`.
+
+    time_ms: the stream time up to which the step has emitted all its results.
+    until_ms, count: it has also emitted so many of those that fall due at this time of its own.
+    """
+
+    step: str
+    time_ms: int
+    until_ms: int
+    count: int
+
+
 class ResyncStep(IntEnum):
     DELETING = 0
     WRITING = 1
@@ -127,6 +140,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         see `versions`.
     is_idle: it has had no input for a while, so downstream tasks do not wait for it.
     walks: those that are not complete.
+    due: the steps that owe results, and those that wait for them.
     migrations: the `migrations_id` of the code that committed it.
     format: the one that it was read in. No task may start from format 1; see `control/upgrade`.
     """
@@ -161,6 +175,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     is_idle: bool = msgspec.field(default=False, name="z")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
+    due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
     migrations: str = msgspec.field(default="", name="mg")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
@@ -210,11 +225,8 @@ class _InlineDefinition(msgspec.Struct):
 def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
-    number = (
-        EXTENDED_FORMAT
-        if position.walks or position.migrations or position.erasure.number
-        else FORMAT
-    )
+    is_extended = position.walks or position.migrations or position.erasure.number
+    number = DUE_FORMAT if position.due else EXTENDED_FORMAT if is_extended else FORMAT
     return f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
 
 
@@ -233,7 +245,7 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
         check_format(
             msgspec.json.decode(metadata, type=_Numbered).format,
             "the app's last commit",
-            EXTENDED_FORMAT,
+            DUE_FORMAT,
         )
         position = msgspec.json.decode(metadata, type=TaskPosition)
         if not position.definition:

@@ -48,6 +48,7 @@ def start_position(
         command_senders=tuple({name for one in oldest_first for name in one.command_senders}),
         jumps=(),
         walks=_walks(oldest_first),
+        due=tuple({due.step: due for one in oldest_first for due in one.due}.values()),
         resync=min((one.resync for one in oldest_first if one.resync.number), default=NO_RESYNC),
     )
 

@@ -61,19 +61,21 @@ class Scheduler:
         self.is_busy = False
         for job, blockers, pending in zip(self._jobs, self._blockers, self._pending, strict=True):
             if pending:
-                free = [one for one in pending if not _is_blocked(one.task, blockers)]
-                self.is_busy |= self._run(job, free, free_tasks, commit)
+                self.is_busy |= self._run(job, pending, blockers, free_tasks, commit)
 
     def _run(
         self,
         job: Job[Any],
         shares: Sequence[Share],
+        blockers: Sequence[int],
         free_tasks: Callable[[], Collection[Task]],
         commit: Callable[[], None],
     ) -> bool:
+        shares = [one for one in shares if not _is_blocked(one.task, blockers)]
         needs = {one: need for one in shares if (need := job.need(one))}
         if any(_waits_for_commit(one.task, need) for one, need in needs.items()):
-            commit()
+            commit()  # It may give another job work.
+            needs = {one: needs[one] for one in needs if not _is_blocked(one.task, blockers)}
         free = set(free_tasks())
         ready = [one for one, need in needs.items() if _is_ready(one.task, need, free)]
         end_s = self._clock.monotonic_s() + WORK_S

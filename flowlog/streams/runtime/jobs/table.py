@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from .backfill import BackfillJob
+from .due_results import DueResultsJob
 from .erasure import ErasureJob
 from .history import HistoryJob
 from .index import IndexJob
@@ -14,14 +15,15 @@ from .resync import ResyncJob
 from .scheduler import JobTable
 
 JOBS: Final[JobTable] = {
-    MigrationJob: (),
-    ErasureJob: (MigrationJob,),
-    BackfillJob: (MigrationJob, ErasureJob),
-    HistoryJob: (MigrationJob, ErasureJob, BackfillJob),
-    ReplayJob: (MigrationJob, ErasureJob, BackfillJob),
-    ResyncJob: (MigrationJob, ErasureJob),
+    DueResultsJob: (),
+    MigrationJob: (DueResultsJob,),
+    ErasureJob: (DueResultsJob, MigrationJob),
+    BackfillJob: (DueResultsJob, MigrationJob, ErasureJob),
+    HistoryJob: (DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
+    ReplayJob: (DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
+    ResyncJob: (DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
 }
-"""A migration and an erasure read each stored row once, so no other job may change or emit rows meanwhile.
+"""Due results, a migration and an erasure go through stored rows once, so no other job may change or emit rows meanwhile.
 A backfill gives new tables the records in their order, so no letter may get between them, and no window
 may close before the backfill has ended."""

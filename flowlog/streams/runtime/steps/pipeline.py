@@ -95,6 +95,9 @@ class Pipeline:
             else self._operators.of(stage.node)
             for stage in sub_topology.stages
         }
+        self.operator_stages = list(self._operators)
+        self.is_expiring = False
+        """Whether a step had expired rows left at the last commit."""
         self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.takes_columns = False
@@ -120,7 +123,7 @@ class Pipeline:
 
     def _bind_ways(self, time_arguments: TimeArguments) -> None:
         """See `batch_ways`."""
-        for stage in self._operators:
+        for stage in self.operator_stages:
             if isinstance(stage.operator, FrameStep):
                 stage.operator.writers = writers_of(stage.node, self.outputs)
         if plan := plan_batches(self._around.topology, self.sub_topology):
@@ -158,7 +161,7 @@ class Pipeline:
     def hold_times(self, held_times: Mapping[Node, int]) -> None:
         """Keep these steps at earlier times than the task's; the others follow stream time again."""
         self._held_times = held_times
-        for stage in self._operators:
+        for stage in self.operator_stages:
             stage.held_ms = held_times.get(stage.node)
 
     def time_of(self, node: Node) -> int:
@@ -204,7 +207,7 @@ class Pipeline:
 
     def fire_wall_timers(self, until_ms: int, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
-        for stage in self._operators:
+        for stage in self.operator_stages:
             if count := stage.fire_wall_timers(until_ms, self.time_of(stage.node), limit):
                 if not any(source.is_repartition for source in self.sub_topology.sources):
                     self.stream_time_ms = max(self.stream_time_ms, stage.operator.fired_ms)
@@ -214,7 +217,7 @@ class Pipeline:
 
     def skip_ticks(self, last_ticks: Mapping[str, int]) -> None:
         """See `Versions.last_ticks`."""
-        for stage in self._operators:
+        for stage in self.operator_stages:
             if isinstance(stage.operator, CronClock) and stage.node.name in last_ticks:
                 stage.operator.skip_until(last_ticks[stage.node.name])
 
@@ -239,15 +242,15 @@ class Pipeline:
 
     def dirty_count(self) -> int:
         """How many keys wait for the next commit."""
-        return sum(stage.operator.dirty_count() for stage in self._operators)
+        return sum(stage.operator.dirty_count() for stage in self.operator_stages)
 
     def expired_count(self) -> int:
         """See `Operator.expired_count`."""
-        return sum(stage.operator.expired_count() for stage in self._operators)
+        return sum(stage.operator.expired_count() for stage in self.operator_stages)
 
     def set_releases_updates(self, releases: bool) -> None:
         """See `Operator.releases_updates`."""
-        for stage in self._operators:
+        for stage in self.operator_stages:
             stage.operator.releases_updates = releases
 
     def flush(self, inputs: InputsRead) -> bool:
@@ -278,7 +281,7 @@ class Pipeline:
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
-        for stage in self._operators:
+        for stage in self.operator_stages:
             changes = self._flushed.pop(stage.node.name, Flushed()).changes
             if stage.node.has_store:
                 store = self.stores[stage.node.name]
@@ -289,6 +292,7 @@ class Pipeline:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             if not self.is_migrating:
                 stage.written(self._around.memory)
+        self.is_expiring = any(one.operator.is_expiring for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():

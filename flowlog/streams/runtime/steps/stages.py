@@ -69,8 +69,14 @@ class OperatorStage:
         self.now_ms = context.now_ms
         self.held_ms: int | None = None
         """A stream time that it does not get beyond, while it takes earlier records."""
+        self.delay_ms = delay_ms
+        self.on_due: Callable[[], None] = lambda: None
+        """Called when its operator begins or ceases to have results that are `due`."""
+        self._advanced_ms = self._due_until_ms = self.now_ms
+        """The times of the last `advance` whose results are all emitted, and of the one after it."""
+        self._due_count = 0
+        """How many results of the latter are emitted."""
         self._then = node.emitter(then)
-        self._delay_ms = delay_ms
         self._late = late
         self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
         self._counts = counts
@@ -83,15 +89,15 @@ class OperatorStage:
     def process(self, stream_time_ms: int) -> None:
         if (held_ms := self.held_ms) is not None:
             stream_time_ms = min(stream_time_ms, held_ms)
-            for rows in self.inputs:
+            for rows in self.inputs if self.delay_ms is None else ():
                 rows[:] = [(*row[:4], min(row[4], held_ms), *row[5:]) for row in rows]
-        if self._delay_ms is None:
+        if self.delay_ms is None:
             self.now_ms = stream_time_ms
         operator = self.operator
         for side, rows in enumerate(self.inputs):
             if rows:
                 self._counts["records"] += len(rows)
-                if self._delay_ms is not None:
+                if self.delay_ms is not None:
                     now = (self.now_ms,)
                     rows[:] = [row[:4] + now + row[5:] for row in rows]
                 if len(kept := self._old_records.without_old(self.node, rows)) < len(rows):
@@ -102,8 +108,8 @@ class OperatorStage:
                     self._then(results)
                 if operator.late or operator.partly_late:
                     self._put_late_aside(side)
-        if results := operator.advance(self.now_ms):
-            self._then(results)
+        if operator.due is None:
+            self._advance()
         if operator.dropped_count:
             keyless = (row[3] for rows in self.inputs for row in rows if row[0] is None)
             self._drops.in_operator(self.node, operator.dropped_count, next(keyless, None))
@@ -114,13 +120,53 @@ class OperatorStage:
         for rows in self.inputs:
             rows.clear()
 
+    def _advance(self) -> None:
+        results = self.operator.advance(self.now_ms)
+        if self.operator.due is None:
+            self._advanced_ms = self.now_ms
+        else:
+            self._begin_due(len(results or ()))
+        if results:
+            self._then(results)
+
+    # Results that fall due together
+
+    def _begin_due(self, count: int) -> None:
+        self._due_until_ms, self._due_count = self.now_ms, count
+        self.on_due()
+
+    def emit_due(self, limit: int) -> None:
+        """Pass on at most so many of the results that its operator has left for later."""
+        assert self.operator.due is not None, self.node.name
+        results = list(islice(self.operator.due, limit))
+        self._due_count += len(results)
+        if len(results) < limit:
+            self.operator.due, self._advanced_ms = None, self._due_until_ms
+            self.on_due()
+        if results:
+            self._then(results)
+
+    def due_progress(self) -> tuple[int, int, int]:
+        """The time, the end and the count of its `DueResults`."""
+        if self.operator.due is None:
+            return self.now_ms + (self.delay_ms or 0), self.now_ms, 0
+        return self._advanced_ms + (self.delay_ms or 0), self._due_until_ms, self._due_count
+
+    def resume_due(self, until_ms: int, count: int) -> None:
+        """Go on where the task's last commit has left off."""
+        self.now_ms = self._due_until_ms = until_ms
+        self._due_count = count
+        self.operator.resume_due(until_ms, count)
+
+    # Other work
+
     def prepare_groups(self, batch: ColumnBatch, fold: GroupFold) -> Callable[[], None]:
         """The function that folds a batch in. Preparing may raise anything, and changes nothing.
 
         Records that are late, fail, or have no key or an erased one wait for `process`, as rows.
         """
         node, seen = self.node, batch.without_keys(self._old_records.erased_keys(self.node))
-        if self._delay_ms is not None:
+        if self.delay_ms is not None:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))
         elif (held_ms := self.held_ms) is not None:
             seen = replace(seen, clocks=[min(ms, held_ms) for ms in batch.clocks])
@@ -163,15 +209,18 @@ class OperatorStage:
         """
         if self.held_ms is not None:
             stream_time_ms = min(stream_time_ms, self.held_ms)
-        if self._delay_ms is not None:
-            self.now_ms = delayed_ms(stream_time_ms, self._delay_ms)
+        if self.delay_ms is not None:
+            self.now_ms = delayed_ms(stream_time_ms, self.delay_ms)
             self.process(stream_time_ms)
+        had_due = self.operator.due is not None
         try:
             flushed = self.operator.flush()
         except ENCODING_ERRORS as error:
             if isinstance(self.node, UserStateNode):
                 raise NotStorableError("state", self.node.name, error) from error
             raise
+        if self.operator.due is not None and not had_due:
+            self._begin_due(0)
         if flushed.changes:
             self._row_bytes = row_bytes(flushed.changes)
         flushed.changes += self._erased.changes

@@ -25,6 +25,7 @@ from flowlog.streams.refusals import (
     rebuild_hint,
     replaced,
     state_type_changed,
+    unfinished_results,
     unfinished_walk,
     unknown_migration,
 )
@@ -152,6 +153,8 @@ class StateCheck:
         due = [one for one in due if _has_rows(start.stores[one.table])]
         if len(begun) < len(last.walks) or (begun and any(one.migration for one in due)):
             raise unfinished_walk(last.walks[0].table)
+        if due and last.due:
+            raise unfinished_results(last.due[0].step)
         for node in sub_topology.stores:
             is_new = start.position and node.name not in last.stores
             if is_new and _has_rows(start.stores[node.name]):

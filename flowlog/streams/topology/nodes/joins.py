@@ -13,6 +13,7 @@ from flowlog.streams.operators.as_of_join import AS_OF_LAYOUT, AsOfJoin
 from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
 from flowlog.streams.operators.foreign_key_join import (
     RESULTS_LAYOUT,
+    UNANSWERED,
     ForeignKeyResults,
     Subscriptions,
     result_of,
@@ -281,7 +282,10 @@ class SubscriptionsNode(StoreNode):
 
     def declare_rows(self) -> StoreLayout:
         """A row belongs to the foreign key. The key of the row that refers to it follows."""
-        return StoreLayout(RowKind("subscription", leading_key, Expiry.NEVER))
+        return StoreLayout(
+            RowKind("subscription", leading_key, Expiry.NEVER, end=UNANSWERED),
+            others=(RowKind("unanswered", KeyAfter(len(UNANSWERED)), Expiry.WHEN_DUE, UNANSWERED),),
+        )
 
     def build(self, context: StepContext) -> Subscriptions:
         return Subscriptions(

@@ -13,21 +13,21 @@ from flowlog.streams.control.letters import AppLetters
 from flowlog.streams.control.resync import request_resyncs
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
-from flowlog.streams.runtime.jobs import backfill, scans
 from flowlog.streams.runtime.jobs.replay import ReplayShare
 from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.memory.disk import Disk
-from flowlog.streams.state import indexing
 from flowlog.streams.stored.positions import END_UNKNOWN
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.life.indexes import check_queries, check_stores
+from tests.streams.runtime.jobs.small_steps import small_steps
 from tests.streams.simulation import commands
 from tests.streams.simulation.shop import Origin, parity
 from tests.streams.spending import PER_EURO, Cents, Euros, amount, to_cents
 
 KINDS = {
+    "burst": "work that fell due together",
     "migration": "a migration",
     "derived": "a migration",  # A table that is backfilled from the rows of another.
     "erasure": "an erasure",
@@ -41,17 +41,15 @@ KINDS = {
 OLD_ORDERS = [(f"k{n % 6}", n) for n in range(1, 13)]
 NEW_ORDERS = [("k0", 20), ("k2", 21), ("k3", 22)]
 FAILING = {3, 4, 8}
+CLICKERS = [f"c{n}" for n in range(7)]
 ERASED = "k1"
 OLD_VISITS = [("a", 25_000), ("a", 1_000), ("b", 2_000), ("a", 11_000), ("a", 3_000), ("b", 25_000)]
 """Without the history, most of these would be late."""
 
 
 @pytest.fixture(autouse=True)
-def small_steps(monkeypatch):
-    monkeypatch.setattr(scans, "BATCH_ROWS", 2)
-    monkeypatch.setattr(backfill, "BATCH_RECORDS", 3)
-    monkeypatch.setattr(indexing, "BUILD_ROWS", 1)
-    monkeypatch.setattr("flowlog.streams.runtime.jobs.scheduler.WORK_S", 0)
+def _small_steps(monkeypatch):
+    small_steps(monkeypatch)
 
 
 def shop(jobs, failing=(), *, is_new=True):
@@ -82,6 +80,9 @@ def shop(jobs, failing=(), *, is_new=True):
         checked.group_by(parity, name="by-parity").count(name="parities", backfill=True)
     if "index" in code:
         spent.index(amount)
+    if "burst" in jobs:
+        clicks = app.topic("clicks", key=str, value=int, partitions=1)
+        clicks.count(name="clicked", window=fl.tumbling("10s"), emit="close").to("clicked-out")
     if "history" in jobs:
         visits = app.source("visits", Origin(None, []), history=True)
         by_parity = visits.group_by(parity, name="visits-by-parity")
@@ -104,6 +105,7 @@ class Story:
         self._order(OLD_ORDERS)
         for key, time_ms in OLD_VISITS if "history" in self.jobs else ():
             simulation.write("visits", (key.encode(), b"1", time_ms, None, None))
+        self._click(CLICKERS, 1_000)
         simulation.start_workers(1)
         simulation.settle(0.5)
         if "index" in self.jobs:  # Only rows that a store already has make an index build.
@@ -117,6 +119,7 @@ class Story:
         simulation.deploy(self.app)
         self._ask()
         self._order(NEW_ORDERS)
+        self._click(["last"], 20_000)
         simulation.start_workers(1 if kills else 2)
         is_erasing = "erasure" in self.jobs
         erasure = is_erasing and simulation.command(commands.forget(self.app, ERASED))
@@ -160,6 +163,9 @@ class Story:
             ]
         if "replay" in jobs:
             assert [one.state for one in self._letters().read()] == ["replayed"] * len(FAILING)
+        if "burst" in jobs:
+            closed = self.rows("clicked-out", latest=False)
+            assert sorted(key[:2].decode() for key, _ in closed) == CLICKERS
         if "index" in jobs:
             check_queries(self.simulation.tables, self.app.topology())
         if "history" in jobs:
@@ -168,6 +174,10 @@ class Story:
     def _order(self, orders):
         for key, euros in orders:
             self.simulation.write("orders", (key.encode(), b"%d" % euros, 1_000, None, None))
+
+    def _click(self, keys, time_ms):
+        for key in keys if "burst" in self.jobs else ():
+            self.simulation.write("clicks", (key.encode(), b"1", time_ms, None, None))
 
     def _letters(self):
         return AppLetters(self.simulation.admin, "shop", self.app.topology())

@@ -1,0 +1,94 @@
+"""Emits results that fall due together in bounded steps: closed windows, or the rows that refer to one row.
+
+A step emits the first of them at once; see `Operator.due`. Until it has emitted the rest, its task takes no
+input and its time stands still, also for the later steps and tasks, so the results are the same as if all had
+come at once. Each commit says how far the step is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from flowlog.streams.runtime.steps.stages import OperatorStage
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import DueResults, TaskPosition
+from flowlog.streams.topology.nodes import Node
+
+from .job import IsOver, Job, Need
+
+CHUNK_ROWS: Final = 1_000
+
+
+class DueShare(Share):
+    """It holds all but the queries."""
+
+    def __init__(self, task: Task, last: Sequence[DueResults]) -> None:
+        super().__init__(task)
+        self._last = {one.step: one for one in last}
+        """Until the task has its steps."""
+        self.stages: list[OperatorStage] = []
+        """Those with results left, as of the last `follow`."""
+
+    def held_times(self) -> Mapping[Node, int]:
+        """A step whose time trails the task's must not pass the results that are still to come."""
+        if self._last:
+            nodes = (one.node for one in self.task.sub_topology.stages)
+            return {one: self._last[one.name].time_ms for one in nodes if one.name in self._last}
+        return {one.node: one.now_ms + (one.delay_ms or 0) for one in self._trailing()}
+
+    def start(self) -> None:
+        for stage in self.task.pipeline.operator_stages:
+            stage.on_due = self.follow
+            if (last := self._last.get(stage.node.name)) and last.count:
+                stage.resume_due(last.until_ms, last.count)
+        self._last = {}
+        self.follow()
+
+    def position_fields(self) -> Mapping[str, Any]:
+        if not self.stages:
+            return {}
+        stages = dict.fromkeys([*self.stages, *self._trailing()])
+        return {"due": tuple(DueResults(one.node.name, *one.due_progress()) for one in stages)}
+
+    def follow(self) -> None:
+        """A step has begun or ended to owe results."""
+        stages = self.task.pipeline.operator_stages
+        self.stages = [one for one in stages if one.operator.due is not None]
+        self.holds_input = self.holds_time = self.holds_handover = bool(self.stages)
+        self.task.progress.marks.owes_results = bool(self.stages)
+        self.task.shares.refresh()
+
+    def _trailing(self) -> list[OperatorStage]:
+        if not self.stages:
+            return []
+        stages = self.task.pipeline.operator_stages
+        return [one for one in stages[stages.index(self.stages[0]) :] if one.delay_ms is not None]
+
+
+class DueResultsJob(Job[DueShare]):
+    """It also asks for commits while a step has expired rows left, of which each commit deletes some."""
+
+    name = "work that fell due together"
+
+    def join(self, task: Task, last: TaskPosition) -> DueShare:
+        return DueShare(task, last.due)
+
+    def poll(self, shares: Sequence[DueShare]) -> Sequence[DueShare]:
+        return [one for one in shares if one.stages or one.task.pipeline.is_expiring]
+
+    def need(self, share: DueShare) -> Need:
+        return Need.TURN if share.stages else Need.NOTHING
+
+    def step(self, share: DueShare, is_over: IsOver) -> bool:
+        task, has_results = share.task, bool(share.stages)
+        task.progress.needs_commit = True
+        while share.stages and task.is_between_batches:
+            with self._steps.calling(task):
+                share.stages[-1].emit_due(CHUNK_ROWS)
+                task.pipeline.process_stages()
+            self._steps.maybe_send(task)
+            if is_over():
+                break
+        return has_results
