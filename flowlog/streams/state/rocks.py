@@ -398,7 +398,9 @@ def _shared_by_stores(memory: StateMemory) -> tuple[Any, Any]:
     """The block cache, and the write buffer manager that charges memtables to it."""
     from rocksdict import Cache, WriteBufferManager
 
-    blocks = Cache(memory.rocks_bytes)
+    # The usual cache has 64 shards. A file's filter that is larger than one of them would be read
+    # again for each key. This cache has few shards; 0 lets it choose the size of its table.
+    blocks = Cache.new_hyper_clock_cache(memory.rocks_bytes, 0)
     buffers = WriteBufferManager.new_write_buffer_manager_with_cache(
         memory.memtables_bytes, False, blocks
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,15 +12,18 @@ import pytest
 from flowlog.errors import ConfigError
 from flowlog.streams.state.budget import StateMemory, row_bytes
 from flowlog.streams.state.rocks import RocksStore
+from flowlog.streams.state.store import StorePosition
 
 MANY_STORES = """
 import sys
+from contextlib import closing
 from pathlib import Path
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.keyed_table import KeyedTable
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.budget import StateMemory, row_bytes
 from flowlog.streams.state.rocks import RocksStore
+from flowlog.streams.state.store import StorePosition
 from flowlog.streams.state.store import StorePosition
 
 STORES, KEYS = 50, 10_000
@@ -82,3 +86,18 @@ def test_more_stores_and_larger_rows_leave_fewer_rows_in_memory() -> None:
 def test_a_size_that_makes_no_sense_is_refused(size: str) -> None:
     with pytest.raises(ConfigError):
         StateMemory(size)
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="only Linux counts the bytes read")
+def test_a_small_cache_keeps_the_filter_of_a_large_file(tmp_path):
+    def bytes_read():
+        return int(Path("/proc/self/io").read_text().split()[1])
+
+    with closing(RocksStore(tmp_path, StateMemory("16MB"))) as store:
+        store.write([(b"%06d" % n, b"") for n in range(500_000)], StorePosition())
+        store.flush()
+        store.get(b"000000 is missing")
+        before = bytes_read()
+        assert not any(store.get(b"%06d is missing" % n) for n in range(0, 500_000, 5_000))
+        assert bytes_read() - before < 1_000_000
