@@ -7,7 +7,7 @@ windows are dictionaries by start; they are checked for closing once per batch.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from math import gcd
 from typing import Any
 
@@ -84,6 +84,22 @@ class WindowTable(WindowedFold):
         self._waiting: Waiting[bytes] = Waiting(emit.every_ms)
         for noted_key, (since_ms, _) in self._noted.items():
             self._waiting.note(unflagged(noted_key), since_ms)
+        if fold.folds_rows:
+            self.before_process = self._correct_closed
+
+    def _correct_closed(self, rows: Sequence[Row]) -> Iterator[Row]:
+        """Take the changes of rows in windows that are closed and still kept, and yield the others.
+
+        An erasure makes such changes. A row's time is the start of its window, which stays closed.
+        """
+        for row in rows:
+            key, _, start_ms, _, stream_time_ms = row
+            is_kept = start_ms in self._stored_starts or start_ms in self._windows
+            if key is not None and is_kept and self._close_ms(start_ms) <= stream_time_ms:
+                entries = self._windows.setdefault(start_ms, {})
+                self._fold_into([entries.get(key) or self._load(entries, key, start_ms)], row)
+            else:
+                yield row
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
