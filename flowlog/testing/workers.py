@@ -70,11 +70,13 @@ class Faults:
     ends_workers: they stop.
     loses_work: they die with work or freeze until the group drops them, and commits are refused.
     slows_workers: their steps and async calls take time, and they fetch few records at once.
+    loses_disks: a worker may start without its state folder.
     """
 
     ends_workers: bool = True
     loses_work: bool = True
     slows_workers: bool = True
+    loses_disks: bool = True
 
 
 @dataclass(slots=True, eq=False)
@@ -431,7 +433,7 @@ class WorkerSimulation:
             self._start(slot)
 
     def _start(self, slot: _Slot) -> None:
-        if self._chance(0.3):
+        if self._faults.loses_disks and self._chance(0.3):
             self._note(slot, "loses its state folder")
             slot.disk.wipe()
         self._note(slot, "starts")

@@ -32,7 +32,7 @@ class CommandIdsNode(SideStoreNode):
 
     def declare_rows(self) -> StoreLayout:
         """An old outcome goes only with its key's next command."""
-        return StoreLayout(RowKind("entry", leading_key, Expiry.NEVER))
+        return StoreLayout(RowKind("note of an aggregate", leading_key, Expiry.NEVER))
 
     def build(self, context: StepContext) -> StateMaps:
         return StateMaps(context.stores[self.name], BYTES)

@@ -41,7 +41,7 @@ class StateMapNode(SideStoreNode, UserStateNode):
         yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
 
     def declare_rows(self) -> StoreLayout:
-        return StoreLayout(RowKind("entry", leading_key, self.ttl_expiry))
+        return StoreLayout(RowKind("entry of a map", leading_key, self.ttl_expiry))
 
     def build(self, context: StepContext) -> StateMaps:
         store, serde = context.stores[self.name], self.running_serde(context)

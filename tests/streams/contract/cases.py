@@ -1,0 +1,352 @@
+"""The apps of the contract. A new operator needs a function here, which returns what to compare.
+
+Their results must not depend on when a task commits, or on which keys share a partition.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import astuple, dataclass, field
+from functools import partial
+
+import flowlog as fl
+from flowlog.streams.windows.emit import When
+
+HOUR = 3_600_000
+
+
+@dataclass
+class Event:
+    """`other` is another key: the same one for all events of a key, and for no other key's."""
+
+    n: int
+    other: str
+
+
+@dataclass
+class Seen:
+    seen: list[int] = field(default_factory=list)
+
+
+@dataclass
+class SeenBefore:
+    """The state before a migration."""
+
+    numbers: list[int] = field(default_factory=list)
+
+
+def migrated(old: SeenBefore) -> Seen:
+    return Seen(old.numbers)
+
+
+def numbers(state):
+    return [] if state is None else astuple(state)[0]
+
+
+class Kit:
+    """What a case builds with. `events` has been through `by` if the case asks for that."""
+
+    def __init__(self, case, *, version=1, state=Seen):
+        self.app = fl.App("app", version=version, partitions=2)
+        self.State, self.has_by = state, case.has_by
+        self._events = None
+        made = case.build(self)
+        self.results = {one._as_node().name: one for one in made}
+        for name, one in self.results.items():
+            one.to(f"out-{name}")
+
+    @property
+    def events(self):
+        if self._events is None:
+            self._events = self.app.topic("events", key=str, value=Event)
+            if self.has_by:
+                self._events = self._events.by(lambda event: event.other, name="by", key=str)
+        return self._events
+
+    def table(self, name="rows"):
+        """The table of a topic, with deletes. `name` is "rows" or "more"."""
+        return self.app.table(name, key=str, value=Event)
+
+    def add(self, state, *more):
+        return self.State(sorted([*numbers(state), *more]))
+
+    def fold(self, name, **options):
+        """A table of each key's numbers, with a state that can be migrated."""
+
+        @self.app.table(self.events, name=name, **options)
+        def table(state: self.State, event: Event) -> self.State:
+            return self.add(state, event.n)
+
+        if hasattr(options.get("window"), "gap_ms"):
+
+            @table.merge
+            def _(earlier: self.State, later: self.State) -> self.State:
+                return self.add(earlier, *numbers(later))
+
+        return table
+
+    def total(self, name, source=None, **options):
+        """A declared aggregate."""
+        agg = fl.agg(count=fl.count(), total=fl.sum("n"))
+        return self.app.table(source or self.events, name=name, agg=agg, **options)
+
+
+@dataclass(frozen=True, eq=False)
+class Case:
+    """An app, and how it differs from the others.
+
+    refuses: by disturbance, a part of the error with which the product refuses it on purpose.
+    warns: likewise, a part of the warning with which it says that results may differ.
+    takes_bursts: its results are exact also if running workers get much input at once.
+    folds_columns: a backlog must reach its tables as columns, and not record by record.
+    stragglers_h: in each part of the input, how many hours some events are behind their key's last.
+    keeps_erased_key: the stores that may have the bytes of an erased key for a while.
+    """
+
+    name: str
+    build: Callable
+    has_by: bool = False
+    refuses: Mapping[str, str] = field(default_factory=dict)
+    warns: Mapping[str, str] = field(default_factory=dict)
+    takes_bursts: bool = True
+    folds_columns: bool = False
+    stragglers_h: tuple[int, int, int] = (0, 0, 0)
+    keeps_erased_key: tuple[str, ...] = ()
+
+
+CASES = {}
+
+
+def case(build=None, *, name=None, by=(False,), **options):
+    """Add a case, or one for each value of `by`."""
+    if build is None:
+        return partial(case, name=name, by=by, **options)
+    for has_by in by:
+        own = (name or build.__name__) + "_by" * has_by
+        CASES[own] = Case(own, build, has_by, **options)
+    return build
+
+
+BOTH = False, True
+
+# Windows
+
+
+def shifts(timestamp_ms):
+    """Four hours, then eight."""
+    start_ms = timestamp_ms - timestamp_ms % (12 * HOUR)
+    middle_ms = start_ms + 4 * HOUR
+    return (start_ms, middle_ms) if timestamp_ms < middle_ms else (middle_ms, start_ms + 12 * HOUR)
+
+
+KEPT = {"grace": "3h", "retention": "30d"}
+WINDOWS = {
+    "tumbling": fl.tumbling("8h", **KEPT),
+    "hopping": fl.hopping("12h", every="6h", **KEPT),
+    "sliding": fl.sliding("6h", **KEPT),
+    "session": fl.session("5h", **KEPT),
+    "calendar": fl.calendar("day", tz="Europe/Berlin", **KEPT),
+    "custom": fl.custom_windows(shifts, longest="8h", **KEPT),
+}
+EMITS = {
+    When.COMMIT: "update",
+    When.CLOSE: "close",
+    When.TIME: fl.every("7h"),
+    When.CHANGE: fl.changes(),
+}
+
+
+def windows(window, kit):
+    for when, emit in EMITS.items():
+        yield kit.fold(when.value, window=window, emit=emit)
+    if not kit.has_by:
+        yield kit.total("totals", window=window, emit="close")
+
+
+for kind, window in WINDOWS.items():
+    # Only without `by` is the time at which a task takes an event known, and so what is late.
+    case(partial(windows, window), name=kind, stragglers_h=(4, 2, 2))
+    case(partial(windows, window), name=kind, by=[True], stragglers_h=(2, 2, 2))
+
+
+def window_rows(window, kit):
+    rows = kit.events.count(name="counts", window=window).to_table(name="rows-of-counts")
+    yield rows
+    yield rows.filter(lambda count: count > 1, name="several")
+    odd = rows.group_by(lambda count: count % 2, name="odd", key=int)
+    yield odd.count(name="groups", window=window)
+
+
+for kind in "hopping", "calendar":
+    case(partial(window_rows, WINDOWS[kind]), name=f"{kind}_rows")
+
+
+# Tables
+
+
+@case(by=BOTH)
+def folds(kit):
+    yield kit.fold("fold")
+    yield kit.fold("expiring", ttl="9h")
+
+
+@case(by=BOTH, folds_columns=True, stragglers_h=(2, 2, 2))
+def totals(kit):
+    yield kit.events.count(name="counts")
+    yield kit.total("totals")
+    yield kit.total("tumbling", window=WINDOWS["tumbling"], emit="close")
+    yield kit.total("hopping", window=WINDOWS["hopping"])
+
+
+@case(refuses={"migration": "holds back rows of the old type"})
+def held_updates(kit):
+    yield kit.fold("held", emit=fl.every("7h"))
+
+
+@case
+def derived_tables(kit):
+    yield (table := kit.fold("fold"))
+    yield table.filter(lambda state: len(numbers(state)) % 2, name="odd")
+    yield table.map(lambda state: sum(numbers(state)), name="sums", value=int)
+
+
+@case
+def groups(kit):
+    yield (rows := kit.table())
+    yield kit.total("totals", rows, by=lambda row: row.n % 3, key=int)
+
+
+# Steps with state
+
+
+@case(by=BOTH)
+def steps_with_state(kit):
+    @kit.app.stream(kit.events)
+    def step(
+        event: Event, ctx: fl.Ctx, state: fl.State[kit.State], seen: fl.StateMap[int, int]
+    ) -> str:
+        state.value, seen[event.n % 4] = kit.add(state.value, event.n), event.n
+        ctx.timer("silent", after="7h")
+        return f"{numbers(state.value)} {list(seen.items())}"
+
+    @step.on_timer("silent")
+    def silent(state: fl.State[kit.State]) -> str:
+        return f"silent after {numbers(state.value)}"
+
+    @kit.app.stream(kit.events, ttl="9h")
+    def expiring(event: Event, state: fl.State[kit.State], seen: fl.StateMap[int, int]) -> str:
+        state.value, seen[event.n % 4] = kit.add(state.value, event.n), event.n
+        return f"{numbers(state.value)} {list(seen.items())}"
+
+    yield from (step, expiring)
+
+
+@case(refuses={"rebuild": "wall-clock timers"})
+def wall_clock_timers(kit):
+    @kit.app.stream(kit.events)
+    def step(event: Event, ctx: fl.Ctx, state: fl.State[kit.State]) -> str | None:
+        state.value = kit.add(state.value, event.n)
+        ctx.timer("later", after="20d")
+        return None
+
+    @step.on_timer("later", wall_clock=True)
+    def later(state: fl.State[kit.State]) -> str:
+        return str(numbers(state.value))
+
+    yield step
+
+
+@case
+def cron(kit):
+    @kit.app.cron("0 0 * * *")
+    def tick(ctx: fl.Ctx) -> int:
+        return ctx.timestamp
+
+    yield tick
+    yield kit.events.count(name="counts")  # This has the keys, and the partitions to split.
+
+
+@dataclass
+class Noted:
+    n: int
+    count: int
+
+
+def aggregate(kit, **options):
+    ledger = kit.app.aggregate("ledger", state=int, **options)
+
+    @ledger.command
+    def note(count: int, event: Event) -> Noted:
+        return Noted(event.n, count)
+
+    @ledger.event
+    def noted(count: int, event: Noted) -> int:
+        return count + 1
+
+    @kit.app.table(ledger.events)
+    def notes(seen: list[int], event: Noted) -> list[int]:
+        return [*seen, event.n, event.count]
+
+    yield notes
+
+
+case(aggregate, refuses={"erasure": "is not erasable"})
+case(partial(aggregate, erasable=True), name="erasable_aggregate")
+
+# Joins
+
+
+def pair(left: Event | None, right: Event | None) -> str:
+    return f"{left and left.n} {right and right.n}"
+
+
+@case(by=BOTH)
+def stream_joins(kit):
+    more = kit.app.topic("more", key=str, value=Event)
+    for how in "inner", "outer":
+        yield kit.app.join(kit.events, more, within="6h", how=how, name=how)(pair)
+
+
+@case(by=BOTH)
+def as_of_join(kit):
+    rows = kit.table()
+    yield kit.app.join(kit.events, rows, history="2d", grace="5h", how="left", name="as-of")(pair)
+
+
+@case
+def table_joins(kit):
+    yield kit.app.join(kit.table(), kit.table("more"), how="outer", name="both")(pair)
+
+
+@case(keeps_erased_key=("referring",))
+def foreign_key_join(kit):
+    rows, more = kit.table(), kit.table("more")
+    yield kit.app.join(rows, more, fk=lambda row: row.other, name="referring")(pair)
+
+
+@case
+def lookups(kit):
+    rows = kit.table()
+    yield kit.app.join(kit.events, rows, how="left", name="row")(pair)
+    large = rows.filter(lambda row: row.n % 3, name="some")
+    yield kit.app.join(kit.events, large, how="left", name="derived-row")(pair)
+
+
+@case
+def lookup_in_a_fold_of_rows(kit):
+    @kit.app.stream(kit.table())
+    def changes(row: Event | None) -> Event:
+        return row or Event(0, "")
+
+    latest = changes.to_table(name="latest")
+    yield kit.app.join(kit.events, latest, how="left", name="row")(pair)
+
+
+@case(warns={"tiny_cache": "rows-history is full"}, takes_bursts=False)
+def lookups_in_a_loop(kit):
+    rows = kit.table()
+
+    @kit.app.join(kit.events, rows, how="left")
+    def first(event: Event, row: Event | None) -> Event:
+        return Event(1_000 * event.n + (row.n if row else 0), event.other)
+
+    again = first.by(lambda event: event.other, name="again", key=str)
+    yield kit.app.join(again, rows, how="left", name="second")(pair)

@@ -1,0 +1,118 @@
+"""Every stateful operator and kind of window gives the same results, whatever happens to its state.
+
+`cases` has the apps, and `scenario` the input and the disturbances. By default each case meets one
+disturbance; `-m thorough` runs the others. `FLOWLOG_EXAMPLES=20` runs twenty seeds.
+"""
+
+import os
+from functools import cache
+from itertools import product
+from typing import get_args
+
+import pytest
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.operators.operator import Operator
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.windows.emit import When
+from flowlog.streams.windows.kinds import WindowKind
+from tests.streams.contract.cases import CASES, Kit
+from tests.streams.contract.scenario import DISTURBANCES, Scenario, erasure, migratable, migration
+
+SEEDS = range(int(os.environ.get("FLOWLOG_EXAMPLES", "1")))
+ALSO_BY_DEFAULT = {
+    "calendar_by-repartition-live",
+    "calendar_rows-erasure-backlog",
+    "session-erasure-live",
+    "sliding-migration-live",
+    "steps_with_state-erasure-live",
+    "stream_joins-repartition-backlog",
+    "totals-crash-backlog",
+}
+WITHOUT_STORE = {"FrameStep"}
+
+
+@cache
+def undisturbed(case, seed, without_erased=False):
+    """The results, and the kinds of row that the stores have had."""
+    with Scenario(case, seed) as scenario:
+        return scenario.run(without_erased=without_erased), scenario.seen_kinds
+
+
+def matrix():
+    for number, case in enumerate(CASES.values()):
+        has_states = bool(migratable(Kit(case)))
+        disturbances = [one for one in DISTURBANCES if has_states or one is not migration]
+        ways = list(product(disturbances, ("live", "backlog")))
+        for way, seed in product(ways, SEEDS):
+            disturbance, arrival = way
+            name = f"{case.name}-{disturbance.__name__}-{arrival}"
+            is_default = way == ways[3 * number % len(ways)] or name in ALSO_BY_DEFAULT
+            marks = () if is_default else pytest.mark.thorough
+            yield pytest.param(case, disturbance, arrival, seed, id=f"{name}-{seed}", marks=marks)
+
+
+@pytest.mark.parametrize(("case", "disturbance", "arrival", "seed"), list(matrix()))
+def test_results_equal_those_of_an_undisturbed_run(case, disturbance, arrival, seed, caplog):
+    with Scenario(case, seed, is_backlog=arrival == "backlog", disturbance=disturbance) as scenario:
+        if refusal := case.refuses.get(disturbance.__name__):
+            with pytest.raises(FlowlogError, match=refusal):
+                scenario.run()
+            return
+        results = scenario.run()
+    if warning := case.warns.get(disturbance.__name__):
+        assert warning in caplog.text
+        return
+    expected, _ = undisturbed(case, seed, disturbance is erasure)
+    assert results.keys() == expected.keys()
+    assert any(expected.values())
+    for name, wanted in expected.items():
+        is_of_table = name.startswith("all of") and name.replace("all", "last", 1) in expected
+        if disturbance is migration and is_of_table:  # Its outputs get every row again.
+            assert set(results[name]) == set(wanted), name
+        else:
+            assert results[name] == wanted, name
+
+
+def subclasses(base):
+    """Those of flowlog, however indirect. Importing the nodes has imported their operators."""
+    found = set(base.__subclasses__())
+    found = found.union(*map(subclasses, found))
+    return {one for one in found if one.__module__.startswith("flowlog.")}
+
+
+def uncovered(base, used):
+    """The names of the classes that are not used. A class that others extend counts with them."""
+    covered = {parent for one in used for parent in type(one).__mro__}
+    return {one.__name__ for one in subclasses(base) - covered}
+
+
+@cache
+def built_stores():
+    """Each case, with each of its store nodes and that node's operator."""
+    found = []
+    for case in CASES.values():
+        with Kit(case).app.test() as t:
+            for task in (one for one in t._worker.running().values() if one.partition == 0):
+                stages = map(task.pipeline.stage_of, task.sub_topology.stores)
+                found += ((case, stage.node, stage.operator) for stage in stages)
+    return found
+
+
+def test_each_store_node_and_operator_has_a_case():
+    _, nodes, operators = zip(*built_stores(), strict=True)
+    assert uncovered(StoreNode, nodes) == set()
+    assert uncovered(Operator, operators) == WITHOUT_STORE
+
+
+def test_each_kind_of_window_has_a_case_for_each_emit_with_and_without_by():
+    windowed = ((case, node) for case, node, _ in built_stores() if node.window)
+    used = {(type(node.window), node.emit.when, case.has_by) for case, node in windowed}
+    assert used == set(product(get_args(WindowKind), When, (False, True)))
+
+
+@pytest.mark.thorough
+def test_each_declared_kind_of_row_is_stored_in_some_case():
+    declared = {kind.name for _, node, _ in built_stores() for kind in node.layout.kinds}
+    seen = set().union(*(undisturbed(case, 0, False)[1] for case in CASES.values()))
+    assert declared - seen == set()
