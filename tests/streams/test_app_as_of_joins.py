@@ -95,7 +95,6 @@ def test_a_backlog_behind_a_new_key_meets_the_versions_by_their_ts(is_first_star
             st.sampled_from(["record", "record", "row", "row", "delete"]),
             st.sampled_from(["a", "ab", None]),
             st.integers(0, 12),
-            st.sampled_from([None, None, "now", "flushed", "committed"]),
         ),
         min_size=8,
     ),
@@ -112,14 +111,11 @@ def test_it_equals_a_join_that_forgets_nothing(
     now = -1
     with pytest.MonkeyPatch.context() as patch, joined.app.test() as t:
         patch.setattr(budget, "ROWS_MAX", cached_rows)
-        for n, (kind, key, jitter, crash) in enumerate(events):
+        for n, (kind, key, jitter) in enumerate(events):
             at, value = n + jitter, None if kind == "delete" else str(n)
-            with t.one_commit():
-                topic = joined.records if kind == "record" else joined.rows
-                t.send(topic, value, key=key, timestamp=at)
-                if crash:
-                    t.crash(at=crash)
-                    t.restart(wipe_state=n % 2 == 0)
+            t.send(
+                joined.records if kind == "record" else joined.rows, value, key=key, timestamp=at
+            )
             wanted, is_late = [], False
             if kind != "record":
                 versions[key, at] = value

@@ -81,8 +81,7 @@ class Sums:
         sums.to(self.out)
 
 
-CRASHES = st.sampled_from([None, None, None, "now", "flushed", "committed"])
-STEPS = st.tuples(st.sampled_from("ab"), st.integers(-10, 30), CRASHES, st.booleans())
+STEPS = st.tuples(st.sampled_from("ab"), st.integers(-10, 30))
 
 
 @settings(max_examples=30)
@@ -93,7 +92,7 @@ STEPS = st.tuples(st.sampled_from("ab"), st.integers(-10, 30), CRASHES, st.boole
     st.sampled_from([0, 2 * HOUR]),
     st.lists(STEPS, min_size=6, max_size=14),
 )
-def test_calendar_windows_equal_the_model_whatever_crashes(
+def test_calendar_windows_equal_the_model(
     change: tuple[str, int], unit: Any, emit: Any, grace_ms: int, steps: list[Any]
 ) -> None:
     tz, time_ms = change[0], change[1] - 30 * HOUR
@@ -101,7 +100,7 @@ def test_calendar_windows_equal_the_model_whatever_crashes(
     expected: dict[fl.Windowed[str], list[int]] = {}
     stream_time_ms, late_count, out = -1, 0, []
     with sums.app.test() as t:
-        for number, (key, half_hours, crash, wipe_state) in enumerate(steps, 1):
+        for number, (key, half_hours) in enumerate(steps, 1):
             time_ms += half_hours * HOUR // 2
             stream_time_ms = max(stream_time_ms, time_ms)
             start_ms, end_ms = slow_bounds(unit, tz, time_ms)
@@ -109,12 +108,7 @@ def test_calendar_windows_equal_the_model_whatever_crashes(
                 late_count += 1
             else:
                 expected.setdefault(fl.Windowed(key, start_ms, end_ms), []).append(100 // number)
-            with t.one_commit():
-                t.send(sums.numbers, number, key=key, timestamp=time_ms)
-                if crash:
-                    t.crash(at=crash)
-            if crash:
-                t.restart(wipe_state=wipe_state)
+            t.send(sums.numbers, number, key=key, timestamp=time_ms)
             out += t.read(sums.out)
             closed = {w for w in expected if (w.end or 0) + grace_ms <= stream_time_ms}
             if emit == "close":

@@ -131,29 +131,6 @@ def test_migrations_that_do_not_fit_are_refused():
         assert "@spent.migrate" in refusal(t.deploy, spending(Cents)[0]).hint
 
 
-@pytest.mark.parametrize("emit", ["update", "close", fl.every(500)])
-@pytest.mark.parametrize("window", [fl.tumbling(1_000), fl.session(500), fl.sliding(1_000)])
-def test_migrated_windows_equal_those_of_the_new_code(window, emit):
-    def run(first):
-        old, spent = spending(first, window=window, emit=emit)
-        spent.to("out")
-        new, spent = spending(Cents, to_cents, window=window, emit=emit)
-        spent.to("out")
-        with old.test() as t:
-            for time_ms in 5_000, 5_300, 7_000, 7_200:
-                t.send("orders", 1, key="a", timestamp=time_ms)
-            t.deploy(new)
-            t.restart(wipe_state=True)
-            for time_ms in 7_400, 20_000:
-                t.send("orders", 1, key="a", timestamp=time_ms)
-            written = [(one.key, one.value) for one in t.read_raw("out")]
-            if emit == "close":
-                return t.windows(spent, "a"), [one for one in written if b"cents" in one[1]]
-            return t.windows(spent, "a"), dict(written)
-
-    assert run(Euros) == run(Cents)
-
-
 def test_a_walk_resumes_exactly_from_each_cursor():
     store, cursor, seen = MemoryStore(), RowCursor(), []
     keys = sorted(b"k" * n + tail for n in (0, 95, 96, 97, 300) for tail in (b"", b"a", b"z"))

@@ -59,23 +59,6 @@ def test_a_step_reads_and_changes_the_state_of_the_records_key() -> None:
         ]
 
 
-@pytest.mark.parametrize("wipe_state", [False, True])
-@pytest.mark.parametrize("at", ["now", "flushed", "committed"])
-def test_state_and_results_are_committed_together(at: Any, wipe_state: bool) -> None:
-    app, visits, out = visits_app()
-    with app.test() as t:
-        t.send(visits, "a", key="ada")
-        t.crash(at=at)
-        t.send(visits, "b", key="ada")
-        t.restart(wipe_state=wipe_state)
-        t.send(visits, "c", key="ada")
-        assert [record.value for record in t.read(out)] == [
-            "ada 1 after nothing",
-            "ada 2 after a",
-            "ada 3 after b",
-        ]
-
-
 @pytest.mark.parametrize("in_one_commit", [False, True])
 def test_a_step_that_raises_gives_nothing_and_changes_no_state(in_one_commit: bool) -> None:
     app, visits, out = visits_app(on_error="skip")

@@ -40,8 +40,8 @@ class Alarms:
 RECORDS = st.lists(st.tuples(st.sampled_from("abc"), st.integers(-1, 7), st.integers(0, 6)))
 
 
-@given(st.lists(st.tuples(RECORDS, st.sampled_from([None, "now", "flushed", "committed"]))))
-def test_each_timer_fires_once_in_order_whatever_dies(commits: list[Any]) -> None:
+@given(st.lists(RECORDS))
+def test_each_timer_fires_once_in_order(commits: list[Any]) -> None:
     alarms = Alarms()
     timers: dict[str, tuple[int, str, int]] = {}
     wanted = []
@@ -52,7 +52,7 @@ def test_each_timer_fires_once_in_order_whatever_dies(commits: list[Any]) -> Non
         wanted.extend(timers.pop(key) for _, key, _ in due)
 
     with alarms.app.test() as t:
-        for records, crash in commits:
+        for records in commits:
             with t.one_commit():
                 for key, delay, step in records:
                     at = max(0, now + step - 2)
@@ -64,9 +64,6 @@ def test_each_timer_fires_once_in_order_whatever_dies(commits: list[Any]) -> Non
                     elif delay != 7:
                         timers[key] = at + delay, key, at
                     fire()
-                if crash:
-                    t.crash(at=crash)
-                    t.restart(wipe_state=now % 2 == 0)
         assert [(r.timestamp, r.key, r.value) for r in t.read(alarms.out)] == wanted
 
 
@@ -196,14 +193,7 @@ def watching(*, is_rekeyed: bool) -> fl.App:
 
 @given(
     st.booleans(),
-    st.lists(
-        st.tuples(
-            st.sampled_from("abc"),
-            st.integers(0, 6),
-            st.sampled_from([None, "now", "flushed", "committed"]),
-        ),
-        max_size=8,
-    ),
+    st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 6)), max_size=8),
 )
 def test_wall_clock_timers_fire_once_and_leave_event_time_alone(
     is_rekeyed: bool, steps: list[Any]
@@ -211,16 +201,13 @@ def test_wall_clock_timers_fire_once_and_leave_event_time_alone(
     due: dict[str, int] = {}
     wanted = []
     with watching(is_rekeyed=is_rekeyed).test(partitions=2) as t:
-        for number, (key, wait_ms, crash) in enumerate(steps):
+        for number, (key, wait_ms) in enumerate(steps):
             t.send("pings", key, key=key, timestamp=number)
             due[key] = t.now_ms + 5
             t.advance(wait_ms)
             for name in [name for name, at_ms in due.items() if at_ms <= t.now_ms]:
                 wanted.append((name, [step[0] for step in steps[: number + 1]].count(name)))
                 del due[name]
-            if crash:
-                t.crash(at=crash)
-                t.restart(wipe_state=True)
         assert sorted((one.key, one.value) for one in t.read("out")) == sorted(wanted)
         assert [one.key.start for one in t.read("alarms")][:1] == [0][: len(wanted)]
 

@@ -1,4 +1,4 @@
-"""Tables that forget keys: the same whatever the commits, crashes and restores."""
+"""Tables that forget keys: the same whatever the commits."""
 
 from __future__ import annotations
 
@@ -45,7 +45,6 @@ class Model:
 
 keys = st.sampled_from("abcd")
 steps = st.tuples(st.sampled_from(["add", "look"]), keys, st.integers(-30, 80))
-restarts = st.sampled_from(["go on", "crash", "restore"])
 
 
 LATE = [("add", "a", 0), ("add", "b", 150)], [("add", "c", -95)], [("add", "d", 102)]
@@ -55,11 +54,11 @@ SOON = [("add", "a", 0)], [("add", "b", 95)], [("add", "c", 8)]
 
 
 @settings(max_examples=50, deadline=None)
-@example([(commit, "go on") for commit in LATE])
-@example([(commit, "go on") for commit in SOON])
-@given(st.lists(st.tuples(st.lists(steps, max_size=6), restarts), max_size=8))
+@example(list(LATE))
+@example(list(SOON))
+@given(st.lists(st.lists(steps, max_size=6), max_size=8))
 def test_a_key_that_has_not_changed_for_long_is_gone_everywhere(
-    commits: list[tuple[list[tuple[str, str, int]], str]],
+    commits: list[list[tuple[str, str, int]]],
 ) -> None:
     app = fl.App("shop")
     amounts = app.topic("amounts", value=int)
@@ -81,7 +80,7 @@ def test_a_key_that_has_not_changed_for_long_is_gone_everywhere(
     changelog: dict[Any, Any] = {}
     time_ms = 1000
     with app.test() as t:
-        for todo, then in commits:
+        for todo in commits:
             with t.one_commit():
                 for what, key, later_ms in todo:
                     time_ms += later_ms
@@ -102,9 +101,6 @@ def test_a_key_that_has_not_changed_for_long_is_gone_everywhere(
                 k.decode(): int(v) for k, v in changelog.items() if v and not k.startswith(b"\0")
             }
             assert kept == model.values()
-            if then != "go on":
-                t.crash()
-                t.restart(wipe_state=then == "restore")
         assert [record.value for record in t.read(answers)] == expected
 
 

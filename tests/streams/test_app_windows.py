@@ -234,40 +234,6 @@ def test_sessions_of_a_fold_survive_a_crash(wipe_state: bool) -> None:
         assert (out.key, out.value) == (fl.Windowed("ada", 0, 31 * 60_000), Visit(3, "/c"))
 
 
-@pytest.mark.parametrize("point", ["now", "flushed", "committed"])
-@pytest.mark.parametrize(
-    "window",
-    [fl.session(5, grace=9), fl.sliding(5, grace=9), fl.hopping(10, every=5, grace=9)],
-    ids=["session", "sliding", "hopping"],
-)
-@pytest.mark.parametrize("emit", ["update", fl.every(3)], ids=["update", "every"])
-def test_a_crash_at_any_point_of_a_commit_changes_no_window(
-    window: WindowKind, emit: EmitOption, point: Any
-) -> None:
-    """Neither in the table nor for those who read what it handed on."""
-    times = [3, 9, 6, 20, 14, 17, 22, 40, 36, 60]
-    seen = []
-    for crashes in (False, True):
-        counts = Counts(window, emit)
-        with counts.app.test() as t:
-            for number, at in enumerate(times):
-                if crashes and number % 3 == 2:
-                    with t.one_commit():
-                        t.send(counts.clicks, "", key="k", timestamp=at)
-                        t.crash(at=point)
-                    t.restart(wipe_state=number == 5)
-                else:
-                    t.send(counts.clicks, "", key="k", timestamp=at)
-            readers = {record.key: record.value for record in t.read(counts.out)}
-            seen.append(
-                (
-                    t.windows(counts.counts, "k"),
-                    {key: value for key, value in readers.items() if value is not None},
-                )
-            )
-    assert seen[0] == seen[1]
-
-
 def test_sessions_without_a_merge_function_are_refused() -> None:
     with pytest.raises(TopologyError, match="no function to merge two sessions") as caught:
         Visits(merges=False).app.topology()

@@ -1,4 +1,7 @@
-"""`app.forget` in `app.test()`: each kind of store, the choice of tables, letters and later code."""
+"""`app.forget` in `app.test()`: the choice of tables, letters and later code.
+
+`contract/` erases a key from each kind of store.
+"""
 
 import asyncio
 from dataclasses import dataclass
@@ -27,111 +30,25 @@ def stored(t, key):
     }
 
 
-def latest(records):
-    return {
-        key: value for key, value in {x.key: x.value for x in records}.items() if value is not None
-    }
+def test_a_forgotten_key_starts_anew_behind_an_async_step():
+    app = fl.App("shop")
+    numbers = app.topic("numbers", key=str, value=int)
 
-
-def counted(**options):
-    return lambda app, numbers: numbers.count(name="n", **options)
-
-
-def window_rows(app, numbers):
-    return numbers.count(name="n", window=fl.tumbling(1_000)).to_table(name="rows")
-
-
-def expiring(app, numbers):
-    @app.table(numbers, ttl="1h")
-    def total(total: int, n: int) -> int:
-        return total + n
-
-    return total
-
-
-def derived(app, numbers):
-    return numbers.count(name="n").filter(lambda n: n > 0, name="some")
-
-
-def awaiting(app, numbers):
     @app.stream(numbers.repartition(name="moved").count(name="n"))
     async def called(n: int | None) -> int:
         await asyncio.sleep(0)
         return n or 0
 
-    return called.count(name="calls")
-
-
-def remembering(app, numbers):
-    @app.stream(numbers)
-    def step(n: int, ctx: fl.Ctx, last: fl.State[int], seen: fl.StateMap[int, int]) -> int:
-        seen[n], last.value = n, (last.value or 0) + n
-        ctx.timer("soon", after=5_000)
-        ctx.timer("late", after="1h")
-        return last.value + len(list(seen))
-
-    @step.on_timer("soon")
-    def soon(ctx: fl.Ctx) -> int:
-        return -1
-
-    @step.on_timer("late", wall_clock=True)
-    def late(ctx: fl.Ctx) -> int:
-        return -2
-
-    return step
-
-
-def paired(app, numbers):
-    @app.join(numbers, numbers.filter(lambda n: n > 4, name="large"), within=5_000, how="left")
-    def pairs(left: int, right: int | None) -> int:
-        return left * 100 + (right or 0)
-
-    return pairs
-
-
-TABLES = [
-    counted(),
-    expiring,
-    counted(emit=fl.every(700)),
-    counted(window=fl.tumbling(1_000)),
-    counted(window=fl.tumbling(1_000), emit="close"),
-    counted(window=fl.hopping(2_000, every=1_000), emit=fl.every(700)),
-    counted(window=fl.session(1_000)),
-    counted(window=fl.session(1_000), emit=fl.every(700)),
-    counted(window=fl.sliding(1_000)),
-    window_rows,
-    derived,
-    awaiting,
-]
-
-
-@pytest.mark.parametrize("step", [*TABLES, remembering, paired])
-def test_a_forgotten_key_starts_anew_and_other_keys_are_untouched(step):
-    def run(has_history):
-        app = fl.App("shop")
-        numbers = app.topic("numbers", key=str, value=int)
-        step(app, numbers).to("out")
-        with app.test() as t:
-            for n in range(1, 5):
-                for key in ["adb"] + ["ada"] * has_history:
-                    t.send(numbers, n, key=key, timestamp=10_000 + 400 * n)
-            if has_history:
-                assert stored(t, b"ada")
-                t.forget("ada")
-                assert not stored(t, b"ada")
-            before = t.read_raw("out")
-            for key, at_ms in ("ada", 11_700), ("adb", 11_800), ("adb", 30_000):
-                t.send(numbers, 5, key=key, timestamp=at_ms)
-            t.restart(wipe_state=True)
-            t.advance("2h")
-            *_, task = t._worker.running().values()
-            keys = {
-                name: [key for key, _ in one.scan(b"", None)] for name, one in task.stores.items()
-            }
-            after = [(x.key, x.value) for x in t.read_raw("out")]
-            return (latest(before), keys) if step in TABLES else None, after
-
-    assert run(has_history=True) == run(has_history=False)
+    calls = called.count(name="calls").to("out")
+    with app.test() as t:
+        for key in ["ada", "adb"] * 2:
+            t.send(numbers, 1, key=key, timestamp=1_000)
+        assert stored(t, b"ada")
+        t.forget("ada")
+        assert not stored(t, b"ada")
+        assert {one.key: one.value for one in t.read("out")} == {"ada": None, "adb": 2}
+        t.send(numbers, 1, key="ada", timestamp=2_000)
+        assert dict(t.table(calls).items()) == {"ada": 1, "adb": 2}
 
 
 def test_groups_and_joins_follow_a_row_of_a_topic_table():

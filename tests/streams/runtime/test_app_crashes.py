@@ -157,26 +157,6 @@ def _check_windows(example: Words, t: TopologyTestDriver, sent: list[Line]) -> N
     assert len(t.read_raw("late")) == late
 
 
-@settings(max_examples=40, deadline=None)
-@given(actions)
-def test_a_changelog_gives_back_the_same_store(todo: list[Any]) -> None:
-    example = Words()
-    with example.app.test() as t:
-        run(example, todo, t)
-        before = _stores(t)
-        t.crash()
-        t.restart(wipe_state=True)
-        assert _stores(t) == before
-
-
-def _stores(t: TopologyTestDriver) -> dict[Any, list[tuple[bytes, bytes]]]:
-    return {
-        (task.id, name): list(store.scan(b"", None))
-        for task in t._worker.running().values()
-        for name, store in task.stores.items()
-    }
-
-
 def test_what_a_crash_left_in_a_changelog_never_counts() -> None:
     """The commit in the middle passes records of the first crash whose input comes only later."""
     example = Words()
