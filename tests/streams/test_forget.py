@@ -85,6 +85,29 @@ def test_groups_and_joins_follow_a_row_of_a_topic_table():
         assert stored(t, b"ada") == {"zoned"}  # A version without a value, for answers in flight.
 
 
+@pytest.mark.parametrize(("emit", "written"), [("update", [1, 2, 1]), ("close", [2])])
+@pytest.mark.parametrize(
+    "window",
+    [
+        fl.tumbling(1_000),
+        fl.hopping(1_000, every=500),
+        fl.custom_windows(lambda ms: (ms - ms % 1_000, ms - ms % 1_000 + 1_000), longest=1_000),
+    ],
+)
+def test_the_closed_window_of_a_group_loses_the_key_and_stays_closed(window, emit, written):
+    app = fl.App("shop")
+    counts = app.topic("numbers", key=str, value=int).count(name="counts", window=window)
+    everyone = counts.to_table(name="rows").group_by(lambda _: "all", key=str, name="all")
+    keys = everyone.count(name="keys", window=window, emit=emit).to("out")
+    with app.test() as t:
+        for key, at_ms in ("ada", 1), ("bob", 2), ("bob", 9_000):
+            t.send("numbers", 1, key=key, timestamp=at_ms)
+        t.forget("ada")
+        t.send("numbers", 1, key="bob", timestamp=20_000)
+        assert t.windows(keys, "all")[0].value == 1
+        assert [one.value for one in t.read("out") if one.key.start == 0] == written
+
+
 def shop(*, failing=(), is_later=False):
     app = fl.App("shop", on_error=fl.dlq())
     orders, tables = app.topic("orders", value=Order), {}

@@ -105,6 +105,12 @@ class CustomTable(WindowTable):
         self._ends[start_ms] = end_ms
         self._unwritten.add(start_ms)
 
+    def _last_start_ms(self, timestamp_ms: int) -> int:
+        at = bisect_left(self._starts, timestamp_ms + 1)
+        return (
+            self._starts[at - 1] if at and timestamp_ms < self._ends[self._starts[at - 1]] else -1
+        )
+
     def _close_ms(self, start_ms: int) -> int:
         return self._ends.get(start_ms, start_ms) + self._custom.grace_ms  # none: it has expired
 

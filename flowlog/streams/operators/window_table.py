@@ -90,16 +90,21 @@ class WindowTable(WindowedFold):
     def _correct_closed(self, rows: Sequence[Row]) -> Iterator[Row]:
         """Take the changes of rows in windows that are closed and still kept, and yield the others.
 
-        An erasure makes such changes. A row's time is the start of its window, which stays closed.
+        An erasure makes such changes. The window stays closed.
         """
         for row in rows:
-            key, _, start_ms, _, stream_time_ms = row
+            key, _, timestamp_ms, _, stream_time_ms = row
+            start_ms = self._last_start_ms(timestamp_ms)
             is_kept = start_ms in self._stored_starts or start_ms in self._windows
             if key is not None and is_kept and self._close_ms(start_ms) <= stream_time_ms:
                 entries = self._windows.setdefault(start_ms, {})
                 self._fold_into([entries.get(key) or self._load(entries, key, start_ms)], row)
             else:
                 yield row
+
+    def _last_start_ms(self, timestamp_ms: int) -> int:
+        """The start of the latest window that has this time; -1 if it knows of none."""
+        return timestamp_ms - timestamp_ms % self._window.every_ms
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
