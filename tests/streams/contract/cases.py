@@ -172,10 +172,11 @@ def window_rows(window, kit):
     yield rows
     yield rows.filter(lambda count: count > 1, name="several")
     odd = rows.group_by(lambda count: count % 2, name="odd", key=int)
-    yield odd.count(name="groups", window=window)
+    groups = odd.count(name="groups", window=window).to_table(name="rows-of-groups")
+    yield groups.filter(bool, name="not-empty")  # A group that was left stays, with a count of 0.
 
 
-for kind in "hopping", "calendar":
+for kind in "hopping", "custom":
     case(partial(window_rows, WINDOWS[kind]), name=f"{kind}_rows")
 
 
@@ -206,12 +207,14 @@ def derived_tables(kit):
     yield (table := kit.fold("fold"))
     yield table.filter(lambda state: len(numbers(state)) % 2, name="odd")
     yield table.map(lambda state: sum(numbers(state)), name="sums", value=int)
+    yield kit.app.join(kit.table(), kit.table("more"), how="outer", name="both")(pair)
 
 
 @case
 def groups(kit):
     yield (rows := kit.table())
-    yield kit.total("totals", rows, by=lambda row: row.n % 3, key=int)
+    totals = kit.total("totals", rows, by=lambda row: row.n % 3, key=int)
+    yield totals.filter(lambda total: total["count"], name="not-empty")
 
 
 # Steps with state
@@ -311,11 +314,6 @@ def as_of_join(kit):
     yield kit.app.join(kit.events, rows, history="2d", grace="5h", how="left", name="as-of")(pair)
 
 
-@case
-def table_joins(kit):
-    yield kit.app.join(kit.table(), kit.table("more"), how="outer", name="both")(pair)
-
-
 @case(keeps_erased_key=("referring",))
 def foreign_key_join(kit):
     rows, more = kit.table(), kit.table("more")
@@ -329,15 +327,12 @@ def lookups(kit):
     large = rows.filter(lambda row: row.n % 3, name="some")
     yield kit.app.join(kit.events, large, how="left", name="derived-row")(pair)
 
-
-@case
-def lookup_in_a_fold_of_rows(kit):
-    @kit.app.stream(kit.table())
+    @kit.app.stream(rows)
     def changes(row: Event | None) -> Event:
         return row or Event(0, "")
 
     latest = changes.to_table(name="latest")
-    yield kit.app.join(kit.events, latest, how="left", name="row")(pair)
+    yield kit.app.join(kit.events, latest, how="left", name="folded-row")(pair)
 
 
 @case(warns={"tiny_cache": "rows-history is full"}, takes_bursts=False)

@@ -173,7 +173,8 @@ class Scenario(ExitStack):
 
     def settle(self, quiet_s=BRIEFLY_S):
         self.simulation.start_workers(self.worker_count)
-        self.simulation.settle(quiet_s)
+        has_clock = any(node.has_wall_timers for _, node in self.kit.app.topology().stores())
+        self.simulation.settle(QUIET_S if has_clock else quiet_s)  # It is read once a second.
 
     def wait_for_standbys(self):
         self.simulation.run_for(POLL_INTERVAL_S + 1)

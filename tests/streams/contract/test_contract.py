@@ -22,7 +22,7 @@ from tests.streams.contract.scenario import DISTURBANCES, Scenario, erasure, mig
 SEEDS = range(int(os.environ.get("FLOWLOG_EXAMPLES", "1")))
 ALSO_BY_DEFAULT = {
     "calendar_by-repartition-live",
-    "calendar_rows-erasure-backlog",
+    "hopping_rows-erasure-backlog",
     "session-erasure-live",
     "sliding-migration-live",
     "steps_with_state-erasure-live",
