@@ -100,7 +100,7 @@ def older_kafka(tmp_path_factory):
     params=[
         "flowlog_broker",
         pytest.param("kafka", marks=pytest.mark.kafka),
-        pytest.param("older_kafka", marks=pytest.mark.kafka),
+        pytest.param("older_kafka", marks=[pytest.mark.kafka, pytest.mark.slow]),
     ]
 )
 def each_broker(request):

@@ -33,6 +33,7 @@ SINGLE_MODULES = [page for page in WRITTEN if page.id != "docs/guide/first-app.m
 
 
 @pytest.mark.parametrize("page", SINGLE_MODULES)
+@pytest.mark.thorough
 def test_the_python_on_a_page_runs_from_top_to_bottom(
     page: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -108,6 +108,7 @@ def test_an_sdist_installs(source: Path, compiler: str) -> None:
 
 
 @with_and_without_compiler
+@pytest.mark.slow
 def test_a_git_url_installs(source: Path, compiler: str) -> None:
     shutil.copy(ROOT / ".gitignore", source)
     git = "git", "-c", "user.name=test", "-c", "user.email=test@example.com"

@@ -47,7 +47,7 @@ def test_the_broker_benchmark_prints_its_table() -> None:
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_broker_benchmark_runs_with_tls_a_login_and_acls() -> None:
     table = _run("benchmarks.broker", "--secure", "--only", "1024 B, 1 partition")
 
@@ -62,43 +62,43 @@ def test_the_benchmark_of_worker_metrics_prints_their_cost() -> None:
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_bursts_gets_each_result_once() -> None:
     assert "1,000 timers fire" in _run("benchmarks.bursts")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_indexes_prints_its_table() -> None:
     assert "| ranking |" in _run("benchmarks.indexes")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_queries_by_key_prints_its_table() -> None:
     assert "| SQL by key |" in _run("benchmarks.key_queries")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_async_steps_prints_its_table() -> None:
     assert "| fast | this |" in _run("benchmarks.async_steps", "--only", "fast")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_commands_prints_its_table() -> None:
     assert "| execute |" in _run("benchmarks.commands")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_metrics_prints_its_table() -> None:
     assert "| 20 topics: a scrape |" in _run("benchmarks.metrics")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_the_console_prints_its_table() -> None:
     assert "| 20 topics: a page of the list |" in _run("benchmarks.console")
 
@@ -155,13 +155,13 @@ def test_the_other_stream_jobs_get_the_right_answers_in_two_processes() -> None:
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_sql_benchmark_gets_the_right_answers_and_prints_its_table() -> None:
     assert "| DuckDB, from a file | " in _run("benchmarks.sql")
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
     assert "\n| 10 | " in _run("benchmarks.acl_change")
 
@@ -173,7 +173,7 @@ def test_the_benchmark_of_backups_prints_its_table() -> None:
 
 
 @pytest.mark.e2e
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_benchmarks_of_files_print_their_tables() -> None:
     assert re.search(r"^csv +csv +\d", _run("benchmarks.loading"), re.MULTILINE)
     assert re.search(r"^parquet +\d", _run("benchmarks.exporting"), re.MULTILINE)

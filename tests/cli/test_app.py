@@ -162,6 +162,7 @@ def test_a_changed_fold_gives_the_right_numbers_after_a_reset(ran: Shop, ask: As
         assert module.sizes.local.get("1") == 1
 
 
+@pytest.mark.thorough
 def test_a_reset_says_where_it_begins_and_how_many_records_go(
     ran: Shop, run: Run, flowlog_broker: Broker
 ) -> None:
@@ -528,6 +529,7 @@ def test_a_deleted_changelog_is_not_replaced_by_an_empty_table(ran: Shop, ask: A
         ran.run_until_it_stops()
 
 
+@pytest.mark.thorough
 def test_a_table_that_comes_back_says_that_it_has_missed_records(
     shop: Shop, caplog: pytest.LogCaptureFixture
 ) -> None:

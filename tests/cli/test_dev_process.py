@@ -116,6 +116,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.thorough
 def test_one_signal_stops_everything_and_leaves_nothing(
     dev: Callable[..., Dev], number: signal.Signals
 ) -> None:
@@ -152,6 +153,7 @@ def test_a_second_ctrl_c_does_not_wait_for_a_broker_that_hangs(dev: Callable[...
     assert not data.exists()
 
 
+@pytest.mark.thorough
 def test_a_folder_to_keep_is_kept(
     dev: Callable[..., Dev],
     run: Callable[..., tuple[int, str, str]],
@@ -170,6 +172,7 @@ def test_a_folder_to_keep_is_kept(
     assert run("-b", bootstrap, "consume", "orders", "-e")[1] == "a\n"
 
 
+@pytest.mark.thorough
 def test_a_port_in_use_is_said_with_a_way_out(run: Callable[..., tuple[int, str, str]]) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))

@@ -316,6 +316,7 @@ def test_verify_as_json_and_jsonl(run: Run, orders: Path) -> None:
     assert [json.loads(line) for line in out.splitlines()] == [finding]
 
 
+@pytest.mark.thorough
 def test_verify_finds_a_flipped_bit_at_each_byte_of_a_log_file(run: Run, orders: Path) -> None:
     log = segments(orders)[0]
     original = log.read_bytes()

@@ -87,6 +87,7 @@ def test_folders_of_other_brokers_are_noticed(
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_two_processes_serve_as_one_cluster(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "data", arguments=("--processes", "2")) as brokers:
         state = describe(brokers.bootstrap)

@@ -26,8 +26,8 @@ def watched_partition(cluster):
     """A new partition with one plain record, and a counter that watches it from offset 0."""
     part, counter = Partition(f"rates-{uuid4().hex}", 0), MarkerCounter(cluster)
     create_topic(cluster, NewTopic(part.topic, 1))
-    write(cluster, part.topic, OutgoingRecord(None, b"plain"))
     [found] = with_new_topic(cluster, lambda: describe_topic(cluster, part.topic)).partitions
+    write(cluster, part.topic, OutgoingRecord(None, b"plain"))
     counter.watch({part: 0}, {part: found.leader})
     return part, counter
 

@@ -394,7 +394,7 @@ def test_a_hidden_topic_of_a_group_is_not_called_the_cluster(shop):
     wait_until(lambda: logged.search(shop.log()), what="the topic in the broker's log")
 
 
-@thorough
+@pytest.mark.slow
 def test_one_hint_gives_a_person_the_dead_letters_and_another_their_replay(shop):
     def follow_hint(*command):
         refused = shop.run(*command, **own).stderr

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from importlib.resources import files
 
+import pytest
+
 from flowlog.demo.flight_data import airline_names, flights_of_2013, january, write_flights
 
 
+@pytest.mark.thorough
 def test_the_bundled_month_holds_the_january_of_nycflights13() -> None:
     assert january() == flights_of_2013(month=1)
 

@@ -30,6 +30,8 @@ from tests.own_broker import ExternalBroker
 
 END_TXN = 26
 CONSUMER_GROUP_HEARTBEAT = 68
+OTHER_LANGUAGES = "java", "franz-go", "kafkajs", "test_console_tools"
+"""In the id of a test. Building and starting these clients is too costly for the default run."""
 
 CLIENTS: dict[str, Callable[[str], Client]] = {
     client.name: client
@@ -176,5 +178,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if here in item.path.parents:
             item.add_marker(pytest.mark.e2e)
+            if any(name in item.nodeid for name in OTHER_LANGUAGES):
+                item.add_marker(pytest.mark.thorough)
             if "kafkajs" in item.nodeid:
                 item.add_marker(pytest.mark.node)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 
 from tests.e2e.conftest import AnyBroker
@@ -14,6 +15,7 @@ from tests.e2e.waiting import DEADLINE_S
 TopicFactory = Callable[..., str]
 
 
+@pytest.mark.thorough
 def test_a_producer_and_an_async_for_loop_run_side_by_side(
     flowlog_broker: AnyBroker, flowlog_topic: TopicFactory
 ) -> None:

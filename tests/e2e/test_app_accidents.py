@@ -97,6 +97,7 @@ def test_a_changelog_that_is_not_compacted_is_refused_and_so_is_its_loss(
     assert app.refusal() == "INPUT_MISSING"
 
 
+@pytest.mark.thorough
 def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: Path) -> None:
     app = Counter(bootstrap, tmp_path).run_once()
     delete_topic(app.cluster, app.changelog)

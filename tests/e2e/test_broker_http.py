@@ -64,6 +64,7 @@ def test_an_embedded_broker_serves_until_it_is_closed():
     assert is_closed(url)
 
 
+@pytest.mark.slow
 def test_lag_and_traffic_are_right_in_a_secured_cluster_that_loses_a_leader(tmp_path):
     keys = Keys(tmp_path)
     acls = {

@@ -64,7 +64,7 @@ def broken_by(
         brokers.stop()
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_nothing_acknowledged_is_lost_when_all_die_and_one_loses_the_end_of_its_logs(
     tmp_path: Path,
 ) -> None:

@@ -183,7 +183,7 @@ def broker(tmp_path):
         yield process
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_each_command_has_one_outcome_through_kills_a_rebuild_and_a_reset(broker, tmp_path):
     run_with_kills(broker, tmp_path, commands=1_000, worker_kills=2, broker_kills=1)
 

@@ -135,7 +135,7 @@ def test_every_order_has_one_invoice(example: Example) -> None:
 
 
 @pytest.mark.parametrize("example", ["visits"], indirect=True)
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_every_visit_is_given_once_and_whole(example: Example) -> None:
     """Each user clicks five times in every hour: as many visits as hours."""
     hours, users = 40, [f"user{n}" for n in range(10)]
@@ -154,6 +154,7 @@ def test_every_visit_is_given_once_and_whole(example: Example) -> None:
 
 
 @pytest.mark.parametrize("example", ["bank"], indirect=True)
+@pytest.mark.thorough
 def test_every_command_leads_to_one_event_and_no_account_is_overdrawn(example: Example) -> None:
     accounts = [f"account{n}" for n in range(10)]
     commands: list[tuple[str, Any]] = []

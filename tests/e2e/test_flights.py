@@ -75,7 +75,7 @@ def test_two_workers_give_the_batch_answers(world: FlightsWorld, january: list[R
     assert_batch_answers(world, january)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_worker_killed_half_way_gives_the_same_answers(
     world: FlightsWorld, january: list[Row]
 ) -> None:

@@ -37,7 +37,7 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     terminal.start(f"{consume} -b 127.0.0.1:{port}", until="hello Ada")
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Terminal) -> None:
     terminal.save("hello.py", "../README")
     _, produce, consume = commands("../README", "A first app")
@@ -57,7 +57,7 @@ def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Termina
     assert json.loads(terminal.run(get))["value"] == 1
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     terminal.save("shop.py", "guide/queries")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")

@@ -54,7 +54,7 @@ def test_an_order_of_a_backlog_meets_the_customer_as_of_its_time(
     assert backlog.differences() == [[], []]
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_workers_that_are_killed_on_a_backlog_join_each_order_once(
     flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

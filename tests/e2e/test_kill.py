@@ -49,6 +49,7 @@ class ForgetfulBroker(BrokerProcess):
                     file.truncate(log.stat().st_size * 9 // 10)
 
 
+@pytest.mark.thorough
 def test_a_broker_that_forgets_the_end_of_its_logs_is_caught(tmp_path: Path) -> None:
     broker = ForgetfulBroker(tmp_path, {"group.initial.rebalance.delay.ms": "0"})
     broker.start()

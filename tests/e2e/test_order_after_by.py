@@ -104,6 +104,7 @@ def test_live_records_are_folded_in_order_while_a_worker_dies(
         assert totals(workers[0]) == (5_000, 0)
 
 
+@pytest.mark.thorough
 def test_a_topic_stays_sorted_when_the_fold_is_removed_with_records_in_flight(
     flowlog_broker: Any, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

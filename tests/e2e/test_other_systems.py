@@ -133,7 +133,7 @@ def without_topic_ids(_request, send):
     return response
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after"),
     [("none", "none"), ("zeros", "none"), ("zeros", "real"), ("none", "real"), ("real", "none")],
@@ -183,7 +183,7 @@ def test_metadata_that_takes_seconds_arrives(proxy, flowlog_topic):
     assert topic in flowlog(proxy, "topics", "list").stdout
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_an_app_runs_although_metadata_takes_over_a_second(shop):
     shop.create_topics(shop.app())
     shop.proxy.rules[METADATA] = delayed(1.1)

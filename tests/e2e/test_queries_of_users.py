@@ -115,6 +115,7 @@ def test_every_worker_finds_every_key(
                 assert (answer["key"], answer["value"]) == (entry["key"], 1)
 
 
+@pytest.mark.thorough
 def test_bytes_that_are_no_text_can_be_asked_for_in_a_url(
     workers: list[tuple[RunningWorker, dict[str, Any]]],
 ) -> None:

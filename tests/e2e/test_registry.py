@@ -241,6 +241,7 @@ def test_dev_names_its_registry_to_the_app(tmp_path):
             dev.terminate()
 
 
+@pytest.mark.slow
 def test_worker_processes_serve_a_table_that_keeps_the_writers_bytes(broker, tmp_path):
     app = fl.App("pages", registry=broker.registry, partitions=2)
     topic = app.topic("pages", value=fl.avro(Visit))

@@ -93,6 +93,7 @@ def advance(connection: RawConnection, topic_id: UUID, offset: int) -> None:
     assert answer.results[0].partitions[0].error_code == 0, answer
 
 
+@pytest.mark.thorough
 def test_acknowledged_progress_survives_a_kill(broker: BrokerProcess) -> None:
     with RawConnection(broker.bootstrap) as connection:
         topic_id = make_topic(connection)

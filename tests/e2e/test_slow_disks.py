@@ -42,7 +42,7 @@ def cluster(folder: Path, *, sync_s: float, **properties: str) -> Iterator[Killa
             brokers.stop()
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_controller_is_elected_although_a_vote_outlasts_the_election_timeout(
     tmp_path: Path,
 ) -> None:
@@ -67,7 +67,7 @@ def test_partitions_leave_a_controller_whose_disk_hangs(tmp_path: Path) -> None:
         assert any("stalled sync" in line for line in list(lines))
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_broker_that_cannot_store_metadata_is_away_until_its_disk_responds(
     tmp_path: Path,
 ) -> None:
@@ -89,7 +89,7 @@ def test_a_broker_that_cannot_store_metadata_is_away_until_its_disk_responds(
         scene.wait_in_sync()
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_slow_metadata_write_succeeds_without_an_election(tmp_path: Path) -> None:
     m = messages.create_topics
     topic = m.CreatableTopic(

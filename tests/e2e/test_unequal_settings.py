@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 import confluent_kafka as ck
+import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.cluster_process import ClusterProcess
@@ -14,6 +15,7 @@ from tests.e2e.kill.load import client_settings
 GROUPS = 8
 
 
+@pytest.mark.thorough
 def test_the_topic_says_how_many_partitions_groups_have(tmp_path: Path) -> None:
     cluster = ClusterProcess(tmp_path)
     for node, broker in cluster.brokers.items():

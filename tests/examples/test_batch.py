@@ -15,6 +15,7 @@ def january() -> list[Row]:
     return batch.read_rows(month=1)
 
 
+@pytest.mark.thorough
 def test_january_has_27004_flights_of_which_521_never_left(january: list[Row]) -> None:
     assert len(january) == 27_004
     assert len(batch.departed(january)) == 26_483

@@ -83,6 +83,7 @@ def test_crashes_at_any_step_of_a_commit_change_no_answer(
     assert_batch_answers(driver, week, may_repeat=True)
 
 
+@pytest.mark.thorough
 def test_the_demos_own_batch_answers_are_the_same(january: list[Row]) -> None:
     answers = answer(as_flight(row) for row in january)
     departures = batch.departed(january)

@@ -54,6 +54,7 @@ def read(data, size):
 
 
 @pytest.mark.parametrize("seeds", [25, pytest.param(2000, marks=pytest.mark.slow)])
+@pytest.mark.thorough
 def test_arrow_and_python_read_the_same_csv(monkeypatch, seeds):
     used = set()
     for seed in range(seeds):

@@ -226,6 +226,7 @@ def test_a_worker_waits_when_asked_and_finds_the_bad_row_of_a_batch(receiver, tm
         pytest.param(100_000, 20, marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.slow
 def test_kills_lose_nothing_and_ids_give_repeats_away(receiver, records, kills):
     def read():
         by_id = {one["id"]: one["value"] for body in list(receiver.accepted) for one in body}

@@ -207,7 +207,7 @@ def check_kills(lake, **options):
     fl.testing.check_sink(lake.sink(max_age="200ms"), read=lambda: lake.values("number"), **options)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_table_is_right_after_kills(lake):
     check_kills(lake, table=True, records=1000, kills=2)
 

@@ -151,6 +151,7 @@ def with_login(port, login_port):
     }
 
 
+@pytest.mark.slow
 def test_grant_app_is_enough_for_connectors_and_they_go_on_after_a_rebuild(tmp_path):
     shop, (port, login_port) = Shop(tmp_path, STEP), free_ports(2)
     properties = with_login(port, login_port)

@@ -331,7 +331,7 @@ def test_mistakes_are_reported_when_the_source_is_made(options):
         fl.io.tail("*.log", **options)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_each_line_arrives_once_through_kills(tmp_path):
     log = Log(None, tmp_path)
 

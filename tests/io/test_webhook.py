@@ -164,6 +164,7 @@ def test_only_a_webhook_with_a_secret_goes_without_the_token_of_the_port(tmp_pat
         pytest.param(100_000, 20, marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.slow
 def test_kills_lose_nothing_that_was_answered_with_204(records, kills):
     urls, stop = [], threading.Event()
 

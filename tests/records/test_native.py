@@ -146,6 +146,7 @@ def test_damaged_batches_are_judged_as_the_python_codec_judges_them() -> None:
     assert min(accepted, refused) > 200
 
 
+@pytest.mark.thorough
 def test_nothing_leaks() -> None:
     tracemalloc.start()
     try:
@@ -160,7 +161,7 @@ def test_nothing_leaks() -> None:
         tracemalloc.stop()
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it preloads gcc's sanitizer")
 def test_the_sanitizers_find_nothing() -> None:
     assert run_sanitized(["--rounds", "5000"]).returncode == 0

@@ -89,7 +89,7 @@ def test_each_type_reaches_iceberg(kind, name, tmp_path):
     check(kind, name, [("json", "iceberg")], tmp_path)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
 def test_each_type_reaches_sql_exports_and_the_console(kind, name, tmp_path, broker):
     routes = [

@@ -1,5 +1,7 @@
 """The guide's ten questions have the answers that it prints."""
 
+import pytest
+
 from flowlog.cli.main import main
 from flowlog.client.producing import RecordWriter
 from flowlog.client.topics import NewTopic, create_topic
@@ -9,6 +11,7 @@ from tests.frames.logs import cluster_of
 from tests.own_broker import flowlog_broker as flowlog_broker
 
 
+@pytest.mark.thorough
 def test_each_query_prints_the_answer_below_it(flowlog_broker, capsys):
     cluster, page = cluster_of(flowlog_broker), DOCS / "guide" / "sql.md"
     create_topic(cluster, NewTopic("flights", 1))

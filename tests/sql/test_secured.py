@@ -10,6 +10,7 @@ from tests.broker.security.secured import Keys
 from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until
 
 
+@pytest.mark.thorough
 def test_a_user_reads_what_the_acls_allow_and_is_told_what_they_deny(tmp_path, capsys):
     keys = Keys(tmp_path)
     acls = {"authorizer.class.name": "StandardAuthorizer", "super.users": "User:admin;User:broker"}

@@ -70,6 +70,7 @@ def test_a_pattern_is_joined_with_a_table_whatever_their_partition_counts() -> N
 
 @settings(max_examples=8)
 @given(st.data())
+@pytest.mark.thorough
 def test_windows_and_order_are_right_while_topics_come_and_go(data: st.DataObject) -> None:
     """Topics change in the middle of a backlog in which some partitions are far ahead of others."""
     app = fl.App("app")

@@ -32,6 +32,7 @@ def test_a_table_that_was_written_today_does_not_make_old_records_late(is_rekeye
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 12), st.booleans())))
+@pytest.mark.thorough
 def test_two_joins_and_a_window_in_one_task_equal_the_batch_answer(events: list[Any]) -> None:
     app = fl.App("shop")
     topics = [app.topic(name, value=int) for name in ("orders", "payments", "parcels")]

@@ -174,6 +174,7 @@ def test_the_packages_are_imported_only_when_used():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.thorough
 def test_the_results_survive_faults():
     app, pages, _ = pages_app(window=fl.session("3s"))
     records = [fl.rec(Page(f"u{n % 5}", n % 3), key="ab"[n % 2]) for n in range(8)]

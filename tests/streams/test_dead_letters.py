@@ -124,7 +124,14 @@ def test_crashes_and_repeated_requests_give_the_results_of_a_run_without_errors(
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(1, 16))]
+    "seed",
+    [
+        0,
+        *(
+            pytest.param(n, marks=pytest.mark.thorough if n < 5 else pytest.mark.slow)
+            for n in range(1, 16)
+        ),
+    ],
 )
 def test_workers_that_die_and_freeze_replay_each_letter_once(seed):
     shop = Shop(partitions=3)

@@ -170,6 +170,7 @@ def test_events_that_it_has_not_seen_are_replayed_without_the_process_manager(t)
     assert t.execute(accounts, "a", Deposit(1)) == fl.Outcome([Deposited(1)], 3, Account(1))
 
 
+@pytest.mark.thorough
 def test_the_bank_gives_the_same_results_through_faults():
     inputs = [(accounts.commands, Deposit(100), f"k{n % 5}") for n in range(10)]
     fl.testing.check(bank.app, lambda t: [t.send(a, b, key=c) for a, b, c in inputs], runs=10)

@@ -59,11 +59,13 @@ def check(cache: Path, *paths: Path) -> str:
     return output
 
 
+@pytest.mark.thorough
 def test_what_a_user_writes_has_precise_types(mypy_cache: Path) -> None:
     output = check(mypy_cache, *PROGRAMS)
     assert output.startswith("Success"), output
 
 
+@pytest.mark.thorough
 def test_mistakes_are_found_before_anything_runs(mypy_cache: Path, tmp_path: Path) -> None:
     program = tmp_path / "wrong.py"
     program.write_text(MISTAKES)

@@ -27,6 +27,7 @@ def test_a_prefix_runs_the_broker_under_other_conditions(tmp_path: Path) -> None
     assert broker.exit_code == 0
 
 
+@pytest.mark.thorough
 def test_a_second_start_that_fails_is_noticed_and_a_third_may_work(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path)
     broker.start()

@@ -80,6 +80,7 @@ def test_records_survive_every_change_of_codec(source: str, target: str) -> None
 @pytest.mark.parametrize(
     "source", [SOURCES[0], *(pytest.param(s, marks=pytest.mark.thorough) for s in SOURCES[1:])]
 )
+@pytest.mark.thorough
 def test_60_mb_are_in_memory_at_most_once(source: str, tmp_path: Path) -> None:
     path = tmp_path / "batch"
     path.write_bytes(packed(source, [Record(b"k", bytes(30 * MIB), (), 1)] * 2))

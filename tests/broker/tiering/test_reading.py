@@ -393,6 +393,7 @@ async def test_a_store_that_fails_or_stays_silent_is_an_error_that_clients_retry
     assert len(await site.consume()) == 40
 
 
+@pytest.mark.thorough
 async def test_kafka_15481_and_15802_more_readers_than_fit_the_cache_all_finish(site):
     site.services.fetch_max_bytes = 150_000  # Each response has room for one partition.
     offsets, cache = {f"t{n}": 0 for n in range(12)}, site.tiering.reader.downloads

@@ -8,7 +8,9 @@ from unittest.mock import patch
 
 import flowlog as fl
 from flowlog.records.native import codec
+from flowlog.streams.operators.operator import Operator
 from flowlog.streams.partitioner import partition_of
+from flowlog.streams.runtime.jobs import due_results, scheduler
 from flowlog.streams.runtime.restoring.standbys import POLL_INTERVAL_S, Standbys
 from flowlog.streams.runtime.steps import batch_ways
 from flowlog.streams.runtime.steps.stages import OperatorStage
@@ -116,6 +118,10 @@ class Scenario(ExitStack):
             first, second = ([x for x in part if x[2] != ERASED] for part in (first, second))
         if self.disturbance is tiny_cache:
             self.patch(budget, "ROWS_MAX", self.seed % 2)
+        if self.disturbance in (tiny_cache, crash, takeover):  # Results also fall due in steps.
+            self.patch(Operator, "step_rows", 2)
+            self.patch(due_results, "CHUNK_ROWS", 1)
+            self.patch(scheduler, "WORK_S", 0)
         self.settle()  # The tables are loaded, and a cron has its start.
         self.send(first, START_MS + PART_MS, is_first=True)
         self.settle()

@@ -173,8 +173,9 @@ class Shop(World):
 
 
 def seeds(count, thorough_count):
-    later = range(count, thorough_count)
-    return [*range(count), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in later)]
+    """CI runs at most twelve seeds."""
+    marks = {n: pytest.mark.thorough if n < 12 else pytest.mark.slow for n in range(thorough_count)}
+    return [pytest.param(seed, marks=marks[seed] if seed >= count else ()) for seed in marks]
 
 
 @pytest.mark.parametrize("seed", seeds(4, 40))

@@ -43,6 +43,7 @@ app.run(sys.argv[1], http="127.0.0.1:0")
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_a_step_can_use_multiprocessing(flowlog_broker, tmp_path) -> None:
     bootstrap = flowlog_broker.bootstrap
     command = [sys.executable, "-m", "flowlog", "-b", bootstrap]

@@ -68,6 +68,7 @@ with app.test() as t:
 """
 
 
+@pytest.mark.thorough
 def test_functions_and_classes_of_a_script_go_along() -> None:
     packed = subprocess.run([sys.executable, "-c", PROGRAM], check=True, stdout=subprocess.PIPE)
     command = [sys.executable, "-c", ELSEWHERE]

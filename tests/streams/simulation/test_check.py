@@ -49,6 +49,7 @@ def add_to_total(key, total):
 # Mistakes
 
 
+@pytest.mark.thorough
 def test_a_global_variable_is_found_and_the_seed_replays_it():
     app, orders = shop()
 
@@ -165,7 +166,7 @@ except AssertionError as error:
 """
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_seed_replays_in_another_process_with_any_hash_seed():
     def output(hash_seed, **options):
         command = [sys.executable, "-c", REPLAY, repr(options)]
@@ -182,6 +183,7 @@ def test_a_seed_replays_in_another_process_with_any_hash_seed():
 
 
 @pytest.mark.parametrize("processing", ["exactly_once", "at_least_once"])
+@pytest.mark.thorough
 def test_updates_of_a_table_and_open_windows_are_no_difference(processing):
     app = fl.App("words", processing=processing)
     calls = []
@@ -263,6 +265,7 @@ def test_the_wall_clock_moves_only_when_told_to():
     assert (Seen.sums, Seen.alarms) == ({6}, {1, 2, 4, 5})
 
 
+@pytest.mark.thorough
 def test_a_set_in_a_state_may_be_stored_in_any_order():
     @dataclass
     class Seen:
@@ -313,7 +316,7 @@ def test_patterns_tables_and_partitioners_get_their_records():
     assert set(got) == {("placed", 2, 10), ("orders-eu", 0, 2), ("orders-eu", 1, 4)}
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_a_random_app_passes(seed):
     app = accepted_app(seed)

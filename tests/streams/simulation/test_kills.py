@@ -55,6 +55,7 @@ def test_connectors_move_each_row_once_wherever_their_worker_dies(seed):
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 300))]
 )
+@pytest.mark.thorough
 def test_connectors_and_a_rebuild_move_each_row_once_despite_random_faults(seed):
     with Shop(seed, failing={2, 33}) as shop:
         simulation = shop.simulation

@@ -14,10 +14,12 @@ def test_a_random_app_gives_the_batch_results(seed):
     assert not outcome.differences, str(outcome)
 
 
+@pytest.mark.thorough
 def test_a_worker_that_was_frozen_through_a_rebuild_learns_that_it_is_replaced():
     assert not problem(349)
 
 
+@pytest.mark.thorough
 def test_a_task_that_is_behind_in_its_repartition_topic_makes_no_record_late():
     assert not problem(172)
 
@@ -28,7 +30,7 @@ def test_a_seed_gives_the_same_run():
     assert first.cluster.change_count == second.cluster.change_count
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_seeds_cover_every_fault():
     counts = sum((run(seed).simulation.fault_counts for seed in range(28)), Counter())
     assert counts.keys() == {

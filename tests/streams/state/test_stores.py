@@ -78,6 +78,7 @@ writes = st.lists(st.tuples(st.binary(max_size=2), st.none() | st.binary(max_siz
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(writes | st.sampled_from(["begin load", "end load"])))
+@pytest.mark.thorough
 def test_rocks_holds_what_memory_holds(
     tmp_path_factory: pytest.TempPathFactory,
     steps: list[list[tuple[bytes, bytes | None]] | str],
