@@ -14,7 +14,7 @@ from tests.drill.guide import GuideSection, for_node, says
 from tests.drill.load import CountedLoad
 from tests.drill.shell import OperatorShell
 from tests.servers.prometheus import Prometheus
-from tests.upgrade.releases import TREE
+from tests.upgrade.releases import THIRD
 
 SHOP_PASSWORD = "the password of the shop"
 WORKER_HTTP, CONSOLE_HTTP = "127.0.0.1:6066", "127.0.0.1:6060"
@@ -33,7 +33,7 @@ class DrillDeployment:
         self.load = CountedLoad()
         stack.callback(self.load.stop)
         self.voters = {1, 2, 3}
-        self.has_logins = release == TREE
+        self.has_logins = release != THIRD
         """Whether the HTTP ports take personal logins and the metrics token."""
         self.reader = None
         """The user and password of a person who may only read the table."""

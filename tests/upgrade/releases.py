@@ -9,16 +9,34 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
+import pytest
+
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
-FIRST, SECOND, THIRD, TREE = "f987fd9", "b95a1ce7", "02b56778", "tree"
+RELEASES = FIRST, SECOND, THIRD, FOURTH = "f987fd9", "b95a1ce7", "02b56778", "2c315a43"
+LAST, TREE = RELEASES[-1], "tree"
 WAIT_S = 120
 QUICK = {
     "offsets.topic.num.partitions": "2",
     "transaction.state.log.num.partitions": "2",
     "group.initial.rebalance.delay.ms": "0",
 }
+
+
+earlier_release = pytest.mark.slow
+"""Marks a test that needs a release before the last one. CI does not install those."""
+
+
+def since(first):
+    """This release and the later ones, as parameters of a test."""
+    earlier = RELEASES[RELEASES.index(first) : -1]
+    return [*(pytest.param(one, marks=earlier_release) for one in earlier), LAST]
+
+
+def variants(first, *others):
+    """Parameters of a test, of which CI runs the first."""
+    return [first, *(pytest.param(one, marks=pytest.mark.slow) for one in others)]
 
 
 def command(release):

@@ -16,9 +16,10 @@ from flowlog.errors import FlowlogError
 from tests.broker.gate.users import GUARDED, allow
 from tests.e2e.waiting import wait_until
 
-from .releases import SECOND, TREE, WAIT_S, broker
+from .releases import SECOND, TREE, WAIT_S, broker, earlier_release
 
 
+@earlier_release
 def test_a_released_broker_follows_a_metadata_log_with_acls(tmp_path):
     ports = dict(enumerate(free_ports(2), 1))
     acl = allow("alice", Operation.READ, Resource.TOPIC, "orders")

@@ -19,7 +19,17 @@ from flowlog.client.offsets import Partition, end_offsets, partitions_of
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records
-from tests.upgrade.releases import FIRST, SECOND, THIRD, TREE, WAIT_S, broker, worker
+from tests.upgrade.releases import (
+    FIRST,
+    SECOND,
+    TREE,
+    WAIT_S,
+    broker,
+    earlier_release,
+    since,
+    variants,
+    worker,
+)
 
 PROGRAM = Path(__file__).parent / "stored" / "shop.py"
 BUYERS = range(6)
@@ -164,8 +174,8 @@ def go_on(shop, running):
     assert users == {str(buyer): user for buyer, user in shop.users.items() if user}
 
 
-@pytest.mark.parametrize("state", ["kept", "deleted"])
-@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD])
+@pytest.mark.parametrize("state", variants("kept", "deleted"))
+@pytest.mark.parametrize("release", since(FIRST))
 def test_an_app_and_its_broker_go_on_after_a_stop(release, state, tmp_path):
     with broker(release, tmp_path / "data") as old:
         shop = Shop(old.bootstrap, tmp_path, joins=release != FIRST)
@@ -186,6 +196,7 @@ def test_an_app_and_its_broker_go_on_after_a_stop(release, state, tmp_path):
             go_on(shop, running)
 
 
+@earlier_release
 def test_the_checks_fail_without_the_migration_of_keys(tmp_path):
     with broker(TREE, tmp_path / "data") as server:
         shop = Shop(server.bootstrap, tmp_path, joins=False)
@@ -198,6 +209,7 @@ def test_the_checks_fail_without_the_migration_of_keys(tmp_path):
                 assert len(shop.expected()["uuid"]) == len(BUYERS)
 
 
+@earlier_release
 def test_killed_workers_of_the_first_release_and_waiting_records_count_once(tmp_path):
     with broker(TREE, tmp_path / "data") as server:
         shop = Shop(server.bootstrap, tmp_path, joins=False)
@@ -217,6 +229,7 @@ def test_killed_workers_of_the_first_release_and_waiting_records_count_once(tmp_
                 go_on(shop, running)
 
 
+@earlier_release
 def test_a_worker_waits_for_those_of_the_first_release_to_stop(tmp_path):
     with broker(TREE, tmp_path / "data") as server:
         shop = Shop(server.bootstrap, tmp_path, joins=False)
@@ -232,7 +245,7 @@ def test_a_worker_waits_for_those_of_the_first_release_to_stop(tmp_path):
                 go_on(shop, new)
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD])
+@pytest.mark.parametrize("release", since(SECOND))
 def test_workers_are_replaced_one_by_one(release, tmp_path):
     with broker(TREE, tmp_path / "data") as server, ExitStack() as stack:
         shop = stack.enter_context(closing(Shop(server.bootstrap, tmp_path, joins=True)))

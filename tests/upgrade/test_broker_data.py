@@ -18,7 +18,7 @@ from flowlog.client.topics import NewTopic, create_topic, delete_records, delete
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.cluster_process import REPLICATED
 from tests.e2e.waiting import wait_until
-from tests.upgrade.releases import FIRST, SECOND, THIRD, TREE, WAIT_S, broker
+from tests.upgrade.releases import FIRST, SECOND, TREE, WAIT_S, broker, since, variants
 
 SETTINGS = {"retention.ms": "-1", "max.message.bytes": "2000000"}
 LOG = Partition("log", 0)
@@ -55,8 +55,8 @@ def offsets(cluster):
     return [(entry.offset, entry.metadata) for entry in committed_entries(cluster, "readers")]
 
 
-@pytest.mark.parametrize("end", ["stop", "kill"])
-@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD])
+@pytest.mark.parametrize("end", variants("kill", "stop"))
+@pytest.mark.parametrize("release", since(FIRST))
 def test_topics_settings_offsets_and_transactions_are_kept(release, end, tmp_path):
     with broker(release, tmp_path) as old:
         cluster = connect(old.bootstrap)
@@ -88,7 +88,7 @@ def test_topics_settings_offsets_and_transactions_are_kept(release, end, tmp_pat
         assert offsets(cluster) == [(3, "note")]
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD])
+@pytest.mark.parametrize("release", since(SECOND))
 def test_a_cluster_of_three_is_upgraded_while_it_takes_records(release, tmp_path):
     ports = dict(enumerate(free_ports(3), 1))
     voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in ports.items())

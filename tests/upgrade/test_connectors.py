@@ -1,4 +1,4 @@
-"""Sources, sinks, schemas and dead letters go on from what the third release stored."""
+"""Sources, sinks, schemas and dead letters go on from what a release stored."""
 
 import json
 import sqlite3
@@ -11,6 +11,7 @@ from urllib.request import Request, urlopen
 
 import psycopg
 import pyarrow.parquet as pq
+import pytest
 from pyiceberg.catalog import load_catalog
 from pyiceberg.exceptions import NoSuchTableError
 
@@ -20,7 +21,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.topology.connectors import is_connector_group
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.servers.postgres import PostgresServer
-from tests.upgrade.releases import THIRD, TREE, WAIT_S, broker, flowlog, worker
+from tests.upgrade.releases import THIRD, TREE, WAIT_S, broker, flowlog, since, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "depot.py"
 ORIGINS = ("files", "function", "postgres", "tail")
@@ -99,14 +100,15 @@ class Depot:
             return json.load(response)
 
 
-def test_each_row_of_each_source_reaches_each_target_once(tmp_path):
+@pytest.mark.parametrize("release", since(THIRD))
+def test_each_row_of_each_source_reaches_each_target_once(release, tmp_path):
     with (
         PostgresServer({"fsync": "off"}, wal_level="logical") as database,
         load_catalog("lake", uri=f"sqlite:///{tmp_path}/catalog.db") as catalog,
     ):
         depot = Depot(tmp_path, database, catalog)
         depot.add(1)
-        with depot.running(THIRD):
+        with depot.running(release):
             depot.check([1])
             depot.add(2)  # Its records become dead letters.
             depot.add(3)
@@ -131,14 +133,16 @@ def test_each_row_of_each_source_reaches_each_target_once(tmp_path):
             assert added["id"] == schema["id"] + 1
 
 
-def test_connectors_of_both_releases_share_their_groups(tmp_path):
+@pytest.mark.slow
+@pytest.mark.parametrize("release", since(THIRD))
+def test_connectors_of_both_releases_share_their_groups(release, tmp_path):
     with (
         PostgresServer({"fsync": "off"}, wal_level="logical") as database,
         load_catalog("lake", uri=f"sqlite:///{tmp_path}/catalog.db") as catalog,
     ):
         depot = Depot(tmp_path, database, catalog)
         depot.add(1)
-        with depot.running(THIRD):
+        with depot.running(release):
             depot.check([1])
             admin = admin_of(Cluster(ClientSettings(depot.bootstrap)))
             groups = list(filter(is_connector_group, admin.group_names()))

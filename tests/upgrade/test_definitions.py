@@ -4,12 +4,23 @@ import json
 import time
 from pathlib import Path
 
+import pytest
+
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from tests.e2e.running_worker import producing, read_committed
-from tests.upgrade.releases import SECOND, THIRD, TREE, WAIT_S, broker, worker
+from tests.upgrade.releases import (
+    SECOND,
+    THIRD,
+    TREE,
+    WAIT_S,
+    broker,
+    earlier_release,
+    since,
+    worker,
+)
 
 PROGRAM = Path(__file__).parent / "stored" / "clicks.py"
 
@@ -46,10 +57,11 @@ class Clicks:
         return {name for entry in entries for name in json.loads(entry.metadata)} & {"f", "df"}
 
 
-def test_the_logs_of_definitions_versions_and_matches_are_read(tmp_path):
+@pytest.mark.parametrize("release", since(THIRD))
+def test_the_logs_of_definitions_versions_and_matches_are_read(release, tmp_path):
     with broker(TREE, tmp_path / "data") as server:
         clicks = Clicks(server.bootstrap, tmp_path)
-        with clicks.worker(THIRD) as old:
+        with clicks.worker(release) as old:
             clicks.count_in_new_topic(old)
             old.stop()
         assert clicks.commit_fields() == {"df"}
@@ -59,6 +71,7 @@ def test_the_logs_of_definitions_versions_and_matches_are_read(tmp_path):
             clicks.count_in_new_topic(new)
 
 
+@earlier_release
 def test_both_releases_go_on_from_each_others_commits_and_a_changed_app_is_refused(tmp_path):
     with broker(TREE, tmp_path / "data") as server:
         clicks = Clicks(server.bootstrap, tmp_path)

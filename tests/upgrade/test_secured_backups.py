@@ -1,17 +1,18 @@
-"""The files of `flowlog init --secure`, users, ACLs, quotas and backups of the third release."""
+"""The files of `flowlog init --secure`, users, ACLs, quotas and backups of a release."""
 
 import json
 
 import pytest
 
 from flowlog.base.ports import free_ports
-from tests.upgrade.releases import THIRD, TREE, broker, flowlog
+from tests.upgrade.releases import THIRD, TREE, broker, flowlog, since
 
 ADMIN = "--profile admin"
 ALICE = "-X sasl.username=alice -X sasl.password.file=password"
 
 
-def test_a_secured_broker_and_its_backups_go_on(tmp_path):
+@pytest.mark.parametrize("release", since(THIRD))
+def test_a_secured_broker_and_its_backups_go_on(release, tmp_path):
     def run(release, line, stdin=""):
         return flowlog(release, *line.split(), cwd=tmp_path, input=stdin)
 
@@ -25,19 +26,19 @@ def test_a_secured_broker_and_its_backups_go_on(tmp_path):
         assert json.loads(run(TREE, f"quotas list -o json {ADMIN}")) == quotas != []
 
     clients, nodes = free_ports(2)
-    run(THIRD, f"init --secure --nodes 127.0.0.1:{clients}")
+    run(release, f"init --secure --nodes 127.0.0.1:{clients}")
     config = tmp_path / "flowlog.toml"
     config.write_text(config.read_text().replace(f":{clients + 100}", f":{nodes}"))
     (tmp_path / "password").touch(0o600)
     (tmp_path / "password").write_text("the password of alice")
-    with node(THIRD, "data"):
-        run(THIRD, f"users add alice --password-file password {ADMIN}")
-        run(THIRD, f"acl add --user alice --operation Read --topic orders {ADMIN}")
-        run(THIRD, f"quotas set --user alice consumer_byte_rate=10MB {ADMIN}")
-        quotas = json.loads(run(THIRD, f"quotas list -o json {ADMIN}"))
-        run(THIRD, f"topics create orders -p 1 {ADMIN}")
-        run(THIRD, f"produce orders {ADMIN}", "old")
-        run(THIRD, f"backup backups {ADMIN}")
+    with node(release, "data"):
+        run(release, f"users add alice --password-file password {ADMIN}")
+        run(release, f"acl add --user alice --operation Read --topic orders {ADMIN}")
+        run(release, f"quotas set --user alice consumer_byte_rate=10MB {ADMIN}")
+        quotas = json.loads(run(release, f"quotas list -o json {ADMIN}"))
+        run(release, f"topics create orders -p 1 {ADMIN}")
+        run(release, f"produce orders {ADMIN}", "old")
+        run(release, f"backup backups {ADMIN}")
     [old_piece] = tmp_path.glob("backups/data/*.log")
     with node(TREE, "data"):
         check(["old"])

@@ -11,11 +11,10 @@ from pathlib import Path
 import pytest
 
 from tests.upgrade.moved_internals import guard_imports
-from tests.upgrade.releases import FIRST, SECOND, THIRD, run
+from tests.upgrade.releases import FIRST, LAST, run, since
 from tests.upgrade.surface_changes import breaks
 
 RELEASES = Path(os.environ.get("FLOWLOG_RELEASES", "")).absolute()
-COMMITS = (FIRST, SECOND, THIRD)
 HERE = Path(__file__).parent
 
 HARMLESS = {
@@ -41,6 +40,7 @@ OUTDATED_TESTS = {
         "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
     },
     "02b56778": {},
+    "2c315a43": {},
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
@@ -63,7 +63,7 @@ def listings(commit):
 
 
 @pytest.mark.parametrize("part", ["python", "commands", "routes", "settings"])
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", since(FIRST))
 def test_nothing_is_removed_or_narrowed(commit, part):
     old, new = listings(commit)
     assert len(old[part]) > 10
@@ -72,7 +72,7 @@ def test_nothing_is_removed_or_narrowed(commit, part):
 
 
 def test_the_listing_has_connectors_test_tools_routes_and_file_keys():
-    old, _ = listings(THIRD)
+    old, _ = listings(LAST)
     assert {name for part in old.values() for name in part} >= {
         *("flowlog.io.parquet", "SinkRun.partitions", "flowlog.testing.check_sink"),
         *("console POST /api/v1/letters/replay", "registry PUT /config/*"),
@@ -82,12 +82,12 @@ def test_the_listing_has_connectors_test_tools_routes_and_file_keys():
 
 
 def test_a_removed_flag_is_noticed():
-    old, _ = listings(COMMITS[0])
+    old, _ = listings(LAST)
     without = {name: one for name, one in old["commands"].items() if name != "flowlog dev --port"}
     assert breaks(old["commands"], without) == ["flowlog dev --port: is gone"]
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", since(FIRST))
 def test_the_examples_compile_to_apps(commit, tmp_path):
     examples = sorted((RELEASES / commit / "source" / "examples").glob("*.py"))
     program = (
@@ -98,13 +98,23 @@ def test_the_examples_compile_to_apps(commit, tmp_path):
     assert len(apps) == len(examples) > 0
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", since(FIRST))
 def test_the_tests_of_the_public_api_and_the_examples_pass(commit, tmp_path):
+    run_tests_of(commit, tmp_path, "streams/test_app_*.py", "examples/test_small*.py")
+
+
+def test_a_part_of_the_last_releases_tests_passes(tmp_path):
+    subjects = "steps", "tables", "state", "windows", "joins", "errors", "driver", "migrations"
+    run_tests_of(LAST, tmp_path, *(f"streams/test_app_{one}.py" for one in subjects))
+
+
+def run_tests_of(commit, tmp_path, *patterns):
     """They run in a copy of the release that lacks the package."""
     copy = tmp_path / "release"
     source = RELEASES / commit / "source"
     shutil.copytree(source, copy, ignore=shutil.ignore_patterns("flowlog", "__pycache__"))
-    files = [*copy.glob("tests/streams/test_app_*.py"), *copy.glob("tests/examples/test_small*.py")]
+    files = [path for pattern in patterns for path in copy.glob(f"tests/{pattern}")]
     for path in files:
         guard_imports(path)
     shutil.copy(HERE / "moved_internals.py", copy)

@@ -1,4 +1,4 @@
-"""`tail` goes on from the positions of 02b56778, and that release from today's."""
+"""`tail` goes on from the positions of a release, and that release from today's."""
 
 import json
 import random
@@ -11,7 +11,7 @@ import flowlog as fl
 from tests.io import driving
 from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Program, PythonHandler
 from tests.io.seeded_disk import SeededDisk
-from tests.upgrade.releases import THIRD, python
+from tests.upgrade.releases import THIRD, python, since, variants
 
 READ = """
 import json, runpy, sys
@@ -36,8 +36,9 @@ PROGRAMS = [
 ]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
-def test_no_line_is_lost_or_doubled(tmp_path, seed, monkeypatch, request):
+@pytest.mark.parametrize("seed", variants(0, 1, 2, 3))
+@pytest.mark.parametrize("release", since(THIRD))
+def test_no_line_is_lost_or_doubled(release, tmp_path, seed, monkeypatch, request):
     disk = SeededDisk(tmp_path, monkeypatch)
     request.addfinalizer(disk.close)
     rng, written = random.Random(seed), []
@@ -58,7 +59,7 @@ def test_no_line_is_lost_or_doubled(tmp_path, seed, monkeypatch, request):
 
     def read_with_the_release():
         arguments = "-c", READ, Path(driving.__file__), logs / "*.log"
-        said = python(THIRD, *arguments, input=json.dumps(reader.positions), cwd=tmp_path)
+        said = python(release, *arguments, input=json.dumps(reader.positions), cwd=tmp_path)
         lines, reader.positions = json.loads(said)
         reader.records += lines
 

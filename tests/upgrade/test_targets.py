@@ -1,4 +1,4 @@
-"""What the sinks, formats and file sources of 02b56778 have made keeps its types and its meaning."""
+"""What the sinks, formats and file sources of a release have made keeps its types and its meaning."""
 
 import json
 import os
@@ -11,11 +11,12 @@ from pathlib import Path
 import psycopg
 import pyarrow as pa
 import pyarrow.parquet as pq
+import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
 from tests.servers.postgres import PostgresServer
 from tests.upgrade import typed_targets
-from tests.upgrade.releases import THIRD, TREE, command
+from tests.upgrade.releases import THIRD, TREE, command, since
 
 
 def run(release, folder, urls, *, times):
@@ -45,10 +46,11 @@ def contents(folder, urls):
     return found
 
 
-def test_the_same_row_is_stored_as_the_release_stored_it(tmp_path):
+@pytest.mark.parametrize("release", since(THIRD))
+def test_the_same_row_is_stored_as_the_release_stored_it(release, tmp_path):
     with PostgresServer({"fsync": "off"}) as server:
         urls = [server.url]
-        released = run(THIRD, tmp_path, urls, times=1)
+        released = run(release, tmp_path, urls, times=1)
         before = contents(tmp_path, urls)
         assert len(released["rows"]) == 3
         assert run(TREE, tmp_path, urls, times=2) == released

@@ -14,7 +14,7 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from tests.e2e.running_worker import producing
-from tests.upgrade.releases import SECOND, THIRD, TREE, broker, worker
+from tests.upgrade.releases import SECOND, TREE, broker, since, variants, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "desk.py"
 START_MS = 1_780_000_000_000
@@ -83,8 +83,8 @@ def check(bootstrap, running, wanted):
         running.wait_until(found, wanted)
 
 
-@pytest.mark.parametrize("state", ["kept", "deleted"])
-@pytest.mark.parametrize("release", [SECOND, THIRD])
+@pytest.mark.parametrize("state", variants("deleted", "kept"))
+@pytest.mark.parametrize("release", since(SECOND))
 def test_sessions_timers_and_joins_go_on_after_a_stop(release, state, tmp_path):
     folder = tmp_path / "worker"
     with broker(release, tmp_path / "data") as old:
