@@ -13,6 +13,9 @@ MODULES = r"flowlog\.streams\.(?:runtime|topology|serdes|operators|state|windows
 
 for name in ("clock", "logs", "ports"):  # The releases' fixtures import these internal modules.
     sys.modules[f"flowlog.{name}"] = import_module(f"flowlog.base.{name}")
+sys.modules["flowlog.streams.runtime.tasks.stored_rows"] = import_module(
+    "flowlog.streams.runtime.jobs.scans"
+)
 
 
 def guard_imports(path):

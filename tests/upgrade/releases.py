@@ -56,6 +56,16 @@ def flowlog(release, *arguments, **options):
     return run(command(release), *arguments, **options)
 
 
+@contextmanager
+def started(release, *arguments, **options):
+    """A command that runs beside the test, and is killed at the end of the block."""
+    with subprocess.Popen([command(release), *arguments], **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
 def python(release, *arguments, **options):
     return run(Path(command(release)).with_name("python"), *arguments, **options)
 

@@ -2,6 +2,7 @@
 
 import os
 from collections import Counter
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -9,9 +10,10 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.streams.topology.names import application_id, changelog_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing
-from tests.upgrade.releases import FOURTH, TREE, broker, flowlog, since, variants, worker
+from tests.upgrade.releases import FOURTH, TREE, WAIT_S, broker, since, started, variants, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "league.py"
 CHANGELOG = "league-teams-changelog"
@@ -30,9 +32,13 @@ class League:
     def worker(self):
         return worker(self.release, PROGRAM, self.bootstrap, self.folder / "worker", self.env)
 
-    def run(self, action, *arguments):
+    def start(self, action, *arguments):
         line = "app", action, PROGRAM, *arguments, "--yes", "-b", self.bootstrap
-        flowlog(self.release, *line, cwd=self.folder, env=os.environ | self.env)
+        return started(self.release, *line, cwd=self.folder, env=os.environ | self.env)
+
+    def run(self, *arguments):
+        with self.start(*arguments) as process:
+            assert process.wait(WAIT_S) == 0
 
     def play(self, wins):
         self.wins.update(wins)
@@ -51,7 +57,8 @@ class League:
         assert keys("indexes/teams/points") == ranked[::-1]
         for team, row in rows.items():  # A look-up goes by the placement.
             assert running.get(f"tables/teams/{team}")["value"] == row
-        assert len(self.cluster.partitions_of(CHANGELOG)) == 4
+        app = application_id("league", int(self.env["LEAGUE_VERSION"]))
+        assert len(self.cluster.partitions_of(changelog_topic(app, "teams"))) == 4
 
     def segment_sizes(self):
         settings = admin_of(self.cluster).topic_settings
@@ -80,17 +87,24 @@ def test_placements_migrations_indexes_and_erasures_hold(release, way, tmp_path)
             league.check(running)
             running.stop()
         assert min(league.segment_sizes().values()) >= 100 * 2**20
-    with broker(TREE, tmp_path / "data") as new:
+    with broker(TREE, tmp_path / "data") as new, ExitStack() as stack:
         league.use(TREE, new)
         with league.worker() as running:
             league.check(running)
             league.play({f"t{number}": 5 * number for number in range(2, 10)})
             league.check(running)
             running.wait_until(league.segment_sizes, SMALL_SEGMENTS)
-            running.stop()
-        league.env["LEAGUE_VERSION"] = "2" if way == "rebuild" else "1"
-        league.run(way)
+            if way == "reset":
+                running.stop()
+                league.run("reset")
+            else:  # The command ends when the worker of the new version has taken over.
+                league.env["LEAGUE_VERSION"] = "2"
+                rebuild = stack.enter_context(league.start("rebuild"))
+                running.process.wait(WAIT_S)
+                assert "APP_REPLACED" in running.log
         with league.worker() as running:
+            if way == "rebuild":
+                assert rebuild.wait(WAIT_S) == 0
             league.check(running)
             league.play({"t12": 1})  # It begins anew.
             league.check(running)

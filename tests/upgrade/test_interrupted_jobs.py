@@ -2,9 +2,8 @@
 
 import os
 import sqlite3
-import subprocess
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ from flowlog.streams.control.erasure_log import ErasureLog
 from flowlog.streams.stored.positions import ResyncStep
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
-from tests.upgrade.releases import FOURTH, TREE, broker, command, variants, worker
+from tests.upgrade.releases import FOURTH, TREE, broker, started, variants, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "mill.py"
 INPUTS = ("payments", "orders", "sales", "scores", "deliveries")
@@ -61,15 +60,10 @@ class Mill:
         env = self._env(**options)
         return worker(release, PROGRAM, self.bootstrap, self.folder / "worker", env)
 
-    @contextmanager
     def asking(self, *arguments):
         """A command of the release, which is killed while it waits for the worker."""
-        line = [command(FOURTH), *arguments, "--yes", "-b", self.bootstrap]
-        with subprocess.Popen(line, cwd=self.folder, env=os.environ | self._env()) as process:
-            try:
-                yield
-            finally:
-                process.kill()
+        line = *arguments, "--yes", "-b", self.bootstrap
+        return started(FOURTH, *line, cwd=self.folder, env=os.environ | self._env())
 
     def send(self, rows):
         with producing(self.bootstrap) as producer:
