@@ -9,7 +9,7 @@ from importlib import import_module
 
 import pytest
 
-MODULES = r"flowlog\.streams\.(?:runtime|topology|serdes|operators|state|windows|progress)\b[\w.]*"
+MODULES = r"flowlog\.streams\.(?:control|runtime|topology|serdes|operators|state|windows|progress)\b[\w.]*"
 
 for name in ("clock", "logs", "ports"):  # The releases' fixtures import these internal modules.
     sys.modules[f"flowlog.{name}"] = import_module(f"flowlog.base.{name}")

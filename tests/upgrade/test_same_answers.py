@@ -15,18 +15,15 @@ from decimal import Decimal
 from pathlib import Path
 from uuid import UUID
 
-import pytest
-
 from flowlog.client.topics import NewTopic, create_topic
 from tests.docs.blocks import DOCS
 from tests.frames.logs import cluster_of, declare, write
 from tests.sql import asking
-from tests.upgrade.releases import THIRD, TREE, python
+from tests.upgrade.releases import FOURTH, THIRD, TREE, earlier_release, python
 
-pytestmark = pytest.mark.thorough
+pytestmark = earlier_release
 
 EXAMPLES = int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
-FOURTH = "2c315a43"
 RELEASES = THIRD, FOURTH, TREE
 RUN_ALL = """
 import contextlib, io, json, sys
