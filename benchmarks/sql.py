@@ -37,7 +37,7 @@ from flowlog.registry.server.store import Store
 from flowlog.registry.types import parse
 from flowlog.schema.annotations import describe
 from flowlog.schema.avro import avro_schema
-from flowlog.streams.control.type_log import publish_types
+from flowlog.streams.control.logs.type_log import publish_types
 from flowlog.streams.transports.direct.transport import admin_of
 
 QUERY: Final = "select channel, sum(price) as total from {} where price >= 1000 group by channel"

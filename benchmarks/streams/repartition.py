@@ -24,8 +24,11 @@ from benchmarks.streams.restore import restore
 from flowlog.client.bounded import read_records
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.control.repartition import apply_repartition, survey_repartition
-from flowlog.streams.control.repartition_plan import plan_repartition
+from flowlog.streams.control.commands.repartition.repartition import (
+    apply_repartition,
+    survey_repartition,
+)
+from flowlog.streams.control.commands.repartition.repartition_plan import plan_repartition
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -231,7 +231,7 @@ def grant_app_command(
     APP is the app's code (module:attr or file.py[:attr]), or its name with --topic for each topic
     that it names. Run it again when the app names another topic.
     """
-    from flowlog.streams.control.app_acls import app_acls
+    from flowlog.streams.control.resources.app_acls import app_acls
     from flowlog.streams.topology.names import checked_name
 
     chosen = options.current()
@@ -268,7 +268,7 @@ def grant_table_command(
     APP is the app's name, or its code. The user may also see the app's steps and lag, and the names
     of its topics, but not their records.
     """
-    from flowlog.streams.control.app_acls import table_acls
+    from flowlog.streams.control.resources.app_acls import table_acls
     from flowlog.streams.topology.names import changelog_topic, checked_name
 
     chosen = options.current()
@@ -301,7 +301,7 @@ def grant_dlq_command(
     APP is the app's name, or its code. Dead letters contain the records that failed. The user may
     also see the app's steps and lag, and the names of its topics.
     """
-    from flowlog.streams.control.app_acls import letter_acls, named_topics
+    from flowlog.streams.control.resources.app_acls import letter_acls, named_topics
     from flowlog.streams.topology.names import checked_name, name_and_version
 
     named = {checked_name(topic, "topic") for topic in topics}
@@ -348,7 +348,7 @@ def _versions_and_inputs(
 
 def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[str]]:
     """The app's name, the topics that it names, and the prefixes of those that it matches."""
-    from flowlog.streams.control.app_acls import covering_prefix, named_topics
+    from flowlog.streams.control.resources.app_acls import covering_prefix, named_topics
     from flowlog.streams.topology.names import checked_name, name_and_version
 
     if not is_code(app):

@@ -22,14 +22,8 @@ from flowlog.client.positions import Anchor, parse_position
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.activity.inactive_versions import read_inactive
-from flowlog.streams.control.change_plan import advised_findings, problems
-from flowlog.streams.control.change_survey import cluster_problems
-from flowlog.streams.control.inventory import Inventory, kind_of, take_inventory
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.matches import with_current_matches
-from flowlog.streams.control.offset_checks import missing_input
-from flowlog.streams.control.placement_log import as_placed
-from flowlog.streams.control.reset import (
+from flowlog.streams.control.checks.offset_checks import missing_input
+from flowlog.streams.control.commands.reset import (
     OwnTopics,
     ResetPlan,
     connector_notes,
@@ -37,6 +31,12 @@ from flowlog.streams.control.reset import (
     prepare_reset,
     survey_reset,
 )
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.matches import with_current_matches
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.planning.change_plan import advised_findings, problems
+from flowlog.streams.control.planning.change_survey import cluster_problems
+from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.topology.names import CRON_SUFFIX, application_id, changelog_topic

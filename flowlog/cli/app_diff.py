@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from flowlog.base.text_values import format_time
-from flowlog.streams.control.version_diff import SAMPLES, diff_versions
+from flowlog.streams.control.commands.rebuild.version_diff import SAMPLES, diff_versions
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 

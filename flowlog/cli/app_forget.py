@@ -7,8 +7,8 @@ import time
 import click
 
 from flowlog.errors import ConfigError
-from flowlog.streams.control.forget import prepare_forget
-from flowlog.streams.control.forget_plan import ForgetStep, plan_forget
+from flowlog.streams.control.commands.forget.forget import prepare_forget
+from flowlog.streams.control.commands.forget.forget_plan import ForgetStep, plan_forget
 from flowlog.streams.queries.texts import key_from_text
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -8,9 +8,9 @@ from typing import Any
 import click
 
 from flowlog.errors import ConfigError
-from flowlog.streams.control.change_survey import survey_change
-from flowlog.streams.control.matches import with_current_matches
-from flowlog.streams.control.placement_log import as_placed
+from flowlog.streams.control.logs.matches import with_current_matches
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options

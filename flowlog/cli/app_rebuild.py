@@ -19,13 +19,13 @@ from flowlog.base.own_process import stop_event
 from flowlog.base.text_files import data_path
 from flowlog.base.text_values import format_time, plural
 from flowlog.config.sections import WorkerSettings, worker_settings
-from flowlog.streams.control.change_plan import rebuild_parts
-from flowlog.streams.control.change_survey import live_inventory
-from flowlog.streams.control.inventory import kind_of
-from flowlog.streams.control.placement_log import as_placed
-from flowlog.streams.control.planned_parts import PlannedPart
-from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.rebuild_plan import RebuildOptions, RebuildPlan
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.planning.change_plan import rebuild_parts
+from flowlog.streams.control.planning.change_survey import live_inventory
+from flowlog.streams.control.planning.planned_parts import PlannedPart
+from flowlog.streams.control.planning.rebuild_plan import RebuildOptions, RebuildPlan
+from flowlog.streams.control.resources.inventory import kind_of
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.durations import to_ms, to_text
 from flowlog.streams.state.rocks import delete_stores

@@ -10,8 +10,14 @@ import click
 
 from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
-from flowlog.streams.control.repartition import apply_repartition, prepare_repartition
-from flowlog.streams.control.repartition_plan import RepartitionPlan, order_warnings
+from flowlog.streams.control.commands.repartition.repartition import (
+    apply_repartition,
+    prepare_repartition,
+)
+from flowlog.streams.control.commands.repartition.repartition_plan import (
+    RepartitionPlan,
+    order_warnings,
+)
 from flowlog.streams.progress.writers import WRITERS_MAX
 from flowlog.streams.transports.direct.transport import admin_of
 

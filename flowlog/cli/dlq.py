@@ -18,7 +18,7 @@ from flowlog.base.text_values import format_time
 from flowlog.client.errors import NOT_ALLOWED
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.rights import grant_dlq_command
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.dead_letters import Letter, select
 from flowlog.streams.transports.direct.transport import admin_of
 

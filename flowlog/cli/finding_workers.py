@@ -7,7 +7,7 @@ from typing import Final
 from flowlog.client.mismatch import probe
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import read_apps
-from flowlog.streams.control.live_versions import live_names
+from flowlog.streams.control.logs.live_versions import live_names
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .options import Options

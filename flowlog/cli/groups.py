@@ -164,7 +164,7 @@ def reset_command(
     Share groups are refused.
     """
     from flowlog.client.positions import parse_position
-    from flowlog.streams.control import group_reset
+    from flowlog.streams.control.commands import group_reset
     from flowlog.streams.transports.direct.transport import admin_of
 
     chosen = options.current()

@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from flowlog.errors import ConfigError
-from flowlog.streams.control.connector_removal import prepare_removal
-from flowlog.streams.control.driver import P, PlannedCommand, R, run_command
+from flowlog.streams.control.commands.connector_removal import prepare_removal
+from flowlog.streams.control.commands.driver import P, PlannedCommand, R, run_command
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -110,7 +110,7 @@ class CheckedRows:
         """Give SQL and exports the types of a Parquet file. A failure is a warning."""
         if self._file_type is None or self._rules.value_type is not None:
             return
-        from flowlog.streams.control.type_log import publish_loaded_type
+        from flowlog.streams.control.logs.type_log import publish_loaded_type
         from flowlog.streams.transports.direct.transport import admin_of
 
         try:

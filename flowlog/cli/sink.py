@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import click
 
-from flowlog.streams.control.sink_resync import SinkRepair, prepare_sink_resync
+from flowlog.streams.control.commands.sink_resync import SinkRepair, prepare_sink_resync
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from flowlog.streams.control.source_resync import prepare_source_resync
+from flowlog.streams.control.commands.source_resync import prepare_source_resync
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options

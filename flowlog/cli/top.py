@@ -18,7 +18,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.inactive_versions import inactive_among, read_inactive
 from flowlog.streams.activity.reading import find_apps, read_app
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
-from flowlog.streams.control.inventory import take_inventory
+from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options

@@ -113,7 +113,7 @@ class PublishedTypes:
         names = sorted(one for one in self._cluster.topic_names() if one.endswith(TYPES_SUFFIX))
         if not names:
             return {}
-        from flowlog.streams.control.type_log import TypeLog
+        from flowlog.streams.control.logs.type_log import TypeLog
         from flowlog.streams.transports.direct.transport import admin_of
 
         def read(name: str) -> Any:

@@ -22,7 +22,7 @@ from flowlog.streams.connection.ranking_feed import RankingFeed
 from flowlog.streams.connection.records import Record, Sent
 from flowlog.streams.connection.sending import encode_record, send_record
 from flowlog.streams.connection.sources import TableChanges, TopicRecords
-from flowlog.streams.control.forget_plan import ForgetStep
+from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.queries.event_history import HistoryEntry
 from flowlog.streams.queries.local import QueryService

@@ -1,7 +1,7 @@
 """The version of what apps store: commits, definitions, changelogs, marks, small logs and local stores.
 
 Data without a number has format 2, except the commits that `first_format` recognizes. A release that
-changes any of these formats raises `FORMAT`, and adds a migration to `control/upgrade`. A new
+changes any of these formats raises `FORMAT`, and adds a migration to `control/startup/upgrade`. A new
 field that earlier releases may ignore is not such a change.
 """
 

@@ -22,9 +22,9 @@ from flowlog.streams.connection.commands import Outcome, commands_of
 from flowlog.streams.connection.forgetting import forget
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
-from flowlog.streams.control.connector_log import note_history_end
-from flowlog.streams.control.forget_plan import ForgetStep
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
+from flowlog.streams.control.logs.connector_log import note_history_end
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms

@@ -18,7 +18,7 @@ from math import inf
 from typing import Final, Literal, get_args
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.errors import NotHereError, TableMovingError
 from flowlog.streams.ports import BY_KEY, Admin, CommitRefusedError, OutRow
 from flowlog.streams.queries.local import LocalTables, ReadOptions

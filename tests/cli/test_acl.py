@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import admin
 
 import flowlog as fl
-from flowlog.streams.control.app_acls import covering_prefix
+from flowlog.streams.control.resources.app_acls import covering_prefix
 from tests.broker.gate.users import GUARDED
 
 APP = """

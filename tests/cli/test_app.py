@@ -22,7 +22,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.starting import check_start
+from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.runtime.worker import Worker
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.admin import KafkaAdmin

@@ -18,9 +18,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.control.control_log import ControlLog
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.runtime.version_guard import VersionGuard
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.names import definition_topic

@@ -22,7 +22,7 @@ from flowlog.client.resolving import resolve_settings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.client.users import UserAdmin
 from flowlog.config.file import load_config
-from flowlog.streams.control.app_acls import app_acls, table_acls
+from flowlog.streams.control.resources.app_acls import app_acls, table_acls
 from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
 from tests.console.world import write

@@ -16,7 +16,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.console.mount import serving
 from flowlog.console.sample import APP_COMMIT
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.stored.versions import HeldCut, Versions
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.broker.gate.users import GUARDED, allow

@@ -20,7 +20,7 @@ from flowlog.console.mount import serving
 from flowlog.registry.schemas import head_of
 from flowlog.registry.server.routes import _ROUTES
 from flowlog.running.workers import new_worker
-from flowlog.streams.control.app_acls import letter_acls
+from flowlog.streams.control.resources.app_acls import letter_acls
 from flowlog.streams.queries.query import key_query
 from flowlog.streams.queries.remote import Forwarded
 from flowlog.streams.runtime.serving.http_routes import build_asgi

@@ -23,8 +23,8 @@ from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.offset_checks import missing_input
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.offset_checks import missing_input
+from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed

@@ -23,9 +23,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.control.app_acls import app_acls
-from flowlog.streams.control.control_log import ControlLog
-from flowlog.streams.control.key_spelling import spelling_topic
+from flowlog.streams.control.logs.control_log import ControlLog
+from flowlog.streams.control.resources.app_acls import app_acls
+from flowlog.streams.control.startup.key_spelling import spelling_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.upgrade_transaction import transaction
 from flowlog.testing.broker_process import BrokerProcess

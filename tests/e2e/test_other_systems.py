@@ -22,8 +22,8 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.control import app_topics
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.watches import app_topics
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka import commit_throttle
 from flowlog.streams.transports.kafka.leader_watch import LeaderWatch

@@ -12,7 +12,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import add_partitions
-from flowlog.streams.control import app_topics
+from flowlog.streams.control.watches import app_topics
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
 

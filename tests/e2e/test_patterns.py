@@ -15,7 +15,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete_topic
-from flowlog.streams.control import matches
+from flowlog.streams.control.logs import matches
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.waiting import wait_until

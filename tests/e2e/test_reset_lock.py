@@ -8,10 +8,10 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.control import reset_lock
-from flowlog.streams.control.control_log import ControlLog
-from flowlog.streams.control.reset import ResetPlan, apply_reset
-from flowlog.streams.control.reset_lock import ResetLock
+from flowlog.streams.control.commands.reset import ResetPlan, apply_reset
+from flowlog.streams.control.logs import reset_lock
+from flowlog.streams.control.logs.control_log import ControlLog
+from flowlog.streams.control.logs.reset_lock import ResetLock
 from flowlog.streams.errors import StateError
 from flowlog.streams.topology.names import reset_topic
 from flowlog.streams.transports.direct.transport import admin_of

@@ -19,9 +19,9 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.app_topics import AppTopics
-from flowlog.streams.control.logs import VersionLog, read_definitions
-from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.topology.names import definition_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.transport import KafkaTransport

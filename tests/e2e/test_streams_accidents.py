@@ -23,8 +23,8 @@ from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
-from flowlog.streams.control.reset import apply_reset, plan_reset, survey_reset
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.commands.reset import apply_reset, plan_reset, survey_reset
 from flowlog.streams.errors import StateError
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.restoring import restorer

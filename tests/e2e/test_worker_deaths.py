@@ -18,7 +18,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.control import compaction
+from flowlog.streams.control.watches import compaction
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.transports.kafka import abandoned_commits, group_input
 from flowlog.streams.transports.kafka.sender import end_transaction_of

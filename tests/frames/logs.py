@@ -13,7 +13,7 @@ from flowlog.frames.records import TopicOptions
 from flowlog.frames.source import Watch
 from flowlog.frames.topics import open_topics
 from flowlog.registry.display import open_decoder
-from flowlog.streams.control.type_log import publish_types
+from flowlog.streams.control.logs.type_log import publish_types
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -12,7 +12,7 @@ import pytest
 import flowlog as fl
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.control.type_log import publish_loaded_type
+from flowlog.streams.control.logs.type_log import publish_loaded_type
 from flowlog.streams.testing import START_MS
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.frames.logs import cluster_of, producer_of

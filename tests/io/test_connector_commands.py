@@ -16,7 +16,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.console.mount import serving
 from flowlog.streams.control.creating import create
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster

@@ -24,9 +24,9 @@ from flowlog.client.topics import delete_topic
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.function_source import FunctionSource
-from flowlog.streams.control import lost_offsets
+from flowlog.streams.control.checks import lost_offsets
 from flowlog.streams.control.creating import create
-from flowlog.streams.control.sink_starts import SinkPartition, start_of
+from flowlog.streams.control.resources.sink_starts import SinkPartition, start_of
 from flowlog.streams.ports import Polled
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder
 from flowlog.streams.runtime.connectors.turn import Turn

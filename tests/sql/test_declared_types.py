@@ -22,9 +22,9 @@ from flowlog.frames import records
 from flowlog.frames.table_finding import find_tables
 from flowlog.sql import session
 from flowlog.sql.locked import run_locked
-from flowlog.streams.control.live_versions import live_names
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.type_log import TypeEntry, TypeLog
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.live_versions import live_names
+from flowlog.streams.control.logs.type_log import TypeEntry, TypeLog
 from flowlog.streams.records import Windowed
 from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.transports.direct.transport import admin_of

@@ -3,7 +3,7 @@
 import logging
 import re
 
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster

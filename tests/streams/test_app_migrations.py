@@ -7,11 +7,11 @@ from msgspec import structs
 
 import flowlog as fl
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.change_plan import doubts
-from flowlog.streams.control.change_survey import survey_change
-from flowlog.streams.control.inventory import take_inventory
-from flowlog.streams.control.reset import FROM_START, plan_reset, survey_reset
-from flowlog.streams.control.state_changes import unreadable_history
+from flowlog.streams.control.checks.state_changes import unreadable_history
+from flowlog.streams.control.commands.reset import FROM_START, plan_reset, survey_reset
+from flowlog.streams.control.planning.change_plan import doubts
+from flowlog.streams.control.planning.change_survey import survey_change
+from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition

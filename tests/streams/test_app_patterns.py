@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.control.rebuild_plan import refuse
+from flowlog.streams.control.planning.rebuild_plan import refuse
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.topology.describe import describe
 from flowlog.streams.topology.patterns import pattern_of, with_changes

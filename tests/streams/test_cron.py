@@ -8,8 +8,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.control.inventory import Inventory
-from flowlog.streams.control.rebuild_plan import refuse
+from flowlog.streams.control.planning.rebuild_plan import refuse
+from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.stored.versions import Versions

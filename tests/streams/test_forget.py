@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.forget_remains import kept_until
+from flowlog.streams.control.commands.forget.forget_remains import kept_until
 
 
 @dataclass

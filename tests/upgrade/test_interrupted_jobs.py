@@ -11,7 +11,7 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.control.erasure_log import ErasureLog
+from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.stored.positions import ResyncStep
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed

@@ -19,8 +19,8 @@ from flowlog.streams.activity.inactive_versions import InactiveVersion, read_ina
 from flowlog.streams.activity.reading import read_app
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
-from flowlog.streams.control.change_plan import advised_findings
-from flowlog.streams.control.inventory import Inventory, take_inventory
+from flowlog.streams.control.planning.change_plan import advised_findings
+from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

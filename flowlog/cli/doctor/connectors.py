@@ -11,10 +11,10 @@ from typing import Final
 from flowlog.base.background import in_background
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import DiagnosedConnector
-from flowlog.streams.control.connector_log import ConnectorLog
-from flowlog.streams.control.connector_removal import refuse_removed
-from flowlog.streams.control.connector_runs import hint_for, outside_run
-from flowlog.streams.control.source_resync import is_snapshot_due
+from flowlog.streams.control.commands.connector_removal import refuse_removed
+from flowlog.streams.control.commands.source_resync import is_snapshot_due
+from flowlog.streams.control.logs.connector_log import ConnectorLog
+from flowlog.streams.control.resources.connector_runs import hint_for, outside_run
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.connectors import DeclaredConnector
 

@@ -8,7 +8,7 @@ from typing import Final
 from flowlog.cli.text import plural, short_duration
 from flowlog.client.configs import retention_ms
 from flowlog.streams.activity.summary import AppActivity
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.losses import MEANINGS
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.topology import Topology

@@ -13,7 +13,7 @@ from flowlog.client.group_offsets import OffsetMove
 from flowlog.client.groups import GroupDetail, GroupSummary, describe_group
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import parse_position
-from flowlog.streams.control import group_reset
+from flowlog.streams.control.commands import group_reset
 from flowlog.streams.transports.direct.transport import admin_of
 
 from ..context import Context

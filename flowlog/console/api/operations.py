@@ -8,7 +8,11 @@ from typing import Any
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.inactive_versions import inactive_versions
 from flowlog.streams.activity.operations import read_operations
-from flowlog.streams.control.version_diff import VersionDiff, build_progress, diff_versions
+from flowlog.streams.control.commands.rebuild.version_diff import (
+    VersionDiff,
+    build_progress,
+    diff_versions,
+)
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 

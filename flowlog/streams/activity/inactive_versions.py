@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from flowlog.base.text_values import format_time
 from flowlog.client.errors import NOT_ALLOWED, ClientError
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.names import application_id, name_and_version

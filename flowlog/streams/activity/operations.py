@@ -14,11 +14,11 @@ from msgspec import Struct
 from flowlog.base.text_values import format_time
 from flowlog.client.bounded import NO_END
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.erasure_log import ErasureLog, partitions_behind
-from flowlog.streams.control.placement_log import PlacementLog
-from flowlog.streams.control.reset_lock import read_attempts
-from flowlog.streams.control.resync import ResyncLog, unfinished_partitions
-from flowlog.streams.control.version_diff import BuildProgress
+from flowlog.streams.control.commands.rebuild.version_diff import BuildProgress
+from flowlog.streams.control.logs.erasure_log import ErasureLog, partitions_behind
+from flowlog.streams.control.logs.placement_log import PlacementLog
+from flowlog.streams.control.logs.reset_lock import read_attempts
+from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.erasures import ErasureProgress
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition

@@ -23,7 +23,7 @@ from .decorators import (
 from .stream import StreamLike, Topic
 
 if TYPE_CHECKING:
-    from flowlog.streams.control.forget_plan import ForgetStep
+    from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 
 
 K = TypeVar("K")

@@ -16,10 +16,10 @@ from typing import Final
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.history_checks import open_histories, unpassed_histories
-from flowlog.streams.control.logs import VersionLog, read_definitions
-from flowlog.streams.control.placement_log import as_placed
-from flowlog.streams.control.state_changes import unfinished_walks
+from flowlog.streams.control.checks.history_checks import open_histories, unpassed_histories
+from flowlog.streams.control.checks.state_changes import unfinished_walks
+from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query

@@ -12,8 +12,8 @@ from typing import Final
 
 from flowlog.base.background import in_background
 from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
-from flowlog.streams.control.control_log import LOOK_S, ControlLog
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.control_log import LOOK_S, ControlLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.definition import Definition

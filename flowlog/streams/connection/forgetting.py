@@ -8,9 +8,9 @@ from typing import Any
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import ConfigError
-from flowlog.streams.control.driver import run_command
-from flowlog.streams.control.forget import prepare_forget
-from flowlog.streams.control.forget_plan import ForgetStep, plan_forget
+from flowlog.streams.control.commands.driver import run_command
+from flowlog.streams.control.commands.forget.forget import prepare_forget
+from flowlog.streams.control.commands.forget.forget_plan import ForgetStep, plan_forget
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.reading import encode_key
 

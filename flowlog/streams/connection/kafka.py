@@ -20,7 +20,7 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp

@@ -19,7 +19,7 @@ from flowlog.base.logs import RARELY
 from flowlog.client.offsets import Partition
 from flowlog.client.picking import RecordPicker
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.control.event_secrets import READ_WAIT_S, EventSecrets
+from flowlog.streams.control.logs.event_secrets import READ_WAIT_S, EventSecrets
 from flowlog.streams.errors import OutcomeUnknown, StateError
 from flowlog.streams.operators import command_records as records
 from flowlog.streams.operators import sealed_events as sealed

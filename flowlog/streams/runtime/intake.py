@@ -7,7 +7,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
-from flowlog.streams.control.compaction import CompactionWatch
+from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.progress.failover import Failover, LeaderView
 from flowlog.streams.progress.inputs import MANY_MESSAGES, scale_for

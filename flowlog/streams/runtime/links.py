@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from dataclasses import dataclass
 
-from flowlog.streams.control.app_topics import AppTopics
-from flowlog.streams.control.matches import MatchWatch
+from flowlog.streams.control.logs.matches import MatchWatch
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.ports import Admin, Clock, GroupInput, Output
 
 from .version_guard import VersionGuard

@@ -10,10 +10,10 @@ from functools import cache, partial
 from types import TracebackType
 from typing import Final, Self
 
-from flowlog.streams.control.app_topics import AppTopics
-from flowlog.streams.control.event_secrets import EventSecrets
-from flowlog.streams.control.matches import MatchWatch
-from flowlog.streams.control.placement_log import as_placed
+from flowlog.streams.control.logs.event_secrets import EventSecrets
+from flowlog.streams.control.logs.matches import MatchWatch
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Clock, GroupTerms, Transport
 from flowlog.streams.progress.polls import Polls

@@ -22,14 +22,14 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.permissions import grant_app_command
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.control.app_topics import AppTopics
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.previous_version import (
+from flowlog.streams.control.commands.rebuild.previous_version import (
     LetterRelease,
     VersionExpiry,
     request_corrections,
 )
-from flowlog.streams.control.rebuild_plan import reads_what_it_writes, wall_clock_steps
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.planning.rebuild_plan import reads_what_it_writes, wall_clock_steps
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.ports import (
     BY_KEY,

@@ -26,7 +26,7 @@ from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
-from flowlog.streams.control.matches import may_pass
+from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables

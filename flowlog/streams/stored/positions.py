@@ -142,7 +142,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     migrations: the `migrations_id` of the code that committed it.
-    format: the one that it was read in. No task may start from format 1; see `control/upgrade`.
+    format: the one that it was read in. No task may start from format 1; see `control/startup/upgrade`.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")

@@ -1,4 +1,4 @@
-"""The requests in an app's resync log; see `control.resync`."""
+"""The requests in an app's resync log; see `control.logs.resync`."""
 
 from __future__ import annotations
 

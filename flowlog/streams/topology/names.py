@@ -86,7 +86,7 @@ def failure_topic(app: str) -> str:
 
 
 def resync_topic(app: str) -> str:
-    """The log of the requests to write a table's rows again; see `control.resync`."""
+    """The log of the requests to write a table's rows again; see `control.logs.resync`."""
     return app + RESYNC_SUFFIX
 
 

@@ -13,7 +13,7 @@ from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.control.app_acls import app_acls
+from flowlog.streams.control.resources.app_acls import app_acls
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.broker.gate.users import allow

@@ -19,7 +19,7 @@ from flowlog.client.topics import NewTopic
 from flowlog.errors import ConfigError
 from flowlog.io.postgres_source import connection, reading
 from flowlog.io.postgres_source.progress import Range
-from flowlog.streams.control.connector_checks import check_connectors
+from flowlog.streams.control.commands.rebuild.connector_checks import check_connectors
 from flowlog.streams.errors import StateError
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster

@@ -8,9 +8,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.connectors.postponing import RowConflictError
-from flowlog.streams.control.connector_removal import prepare_removal
-from flowlog.streams.control.driver import run_command
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.commands.connector_removal import prepare_removal
+from flowlog.streams.control.commands.driver import run_command
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.databases.database import Database

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.stored.versions import Versions
 from tests.streams.simulation.test_switches import refused

@@ -200,7 +200,7 @@ def test_caught_up_follows_a_loop_and_waits_for_a_transaction(app, running, flow
 
 
 def test_caught_up_refuses_a_version_that_is_not_live(app, flowlog_broker):
-    from flowlog.streams.control.logs import VersionLog
+    from flowlog.streams.control.logs.app_logs import VersionLog
 
     app.topic(f"{app.name}-in", value=int).count(name="counts")
     with app.connect(flowlog_broker.bootstrap) as client:

@@ -11,7 +11,7 @@ import flowlog as fl
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connection.connection import Connection
-from flowlog.streams.control.rebuild_plan import _refuse_wall_timers
+from flowlog.streams.control.planning.rebuild_plan import _refuse_wall_timers
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.topology.definition import define

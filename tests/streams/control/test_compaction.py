@@ -8,7 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.control.compaction import CompactionWatch
+from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import with_placement

@@ -9,9 +9,9 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError
 from flowlog.client.topics import TopicIdentity
-from flowlog.streams.control.change_plan import doubts
-from flowlog.streams.control.inventory import Inventory
-from flowlog.streams.control.matches import MatchWatch, with_current_matches
+from flowlog.streams.control.logs.matches import MatchWatch, with_current_matches
+from flowlog.streams.control.planning.change_plan import doubts
+from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.ports import CommitRefusedError
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import Match

@@ -7,7 +7,8 @@ import pytest
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
-from flowlog.streams.control import letters, reset
+from flowlog.streams.control.commands import reset
+from flowlog.streams.control.resources import letters
 from flowlog.streams.errors import StateError
 from tests.streams.test_aggregate_resets import reset as reset_in_test
 

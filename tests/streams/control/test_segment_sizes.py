@@ -9,8 +9,8 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic
+from flowlog.streams.control.checks.topics import prepare_topics, wait_for_partitions
 from flowlog.streams.control.segment_sizes import SIZES, fit_segment_sizes
-from flowlog.streams.control.topics import prepare_topics, wait_for_partitions
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from tests.e2e.waiting import wait_until
 

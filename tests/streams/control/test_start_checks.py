@@ -13,11 +13,11 @@ import pytest
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.change_plan import doubts, problems
-from flowlog.streams.control.inventory import Inventory
-from flowlog.streams.control.offset_checks import counted_again
-from flowlog.streams.control.rebuild_plan import check_same_timing
-from flowlog.streams.control.start_checks import resumed_topics
+from flowlog.streams.control.checks.offset_checks import counted_again
+from flowlog.streams.control.checks.start_checks import resumed_topics
+from flowlog.streams.control.planning.change_plan import doubts, problems
+from flowlog.streams.control.planning.rebuild_plan import check_same_timing
+from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.topology import Topology

@@ -14,9 +14,14 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
-from flowlog.streams.control.handover import ProgressPair, VersionProgress, next_step, timed_topics
-from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.rebuild_plan import RebuildPlan, refuse
+from flowlog.streams.control.commands.rebuild.handover import (
+    ProgressPair,
+    VersionProgress,
+    next_step,
+    timed_topics,
+)
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.planning.rebuild_plan import RebuildPlan, refuse
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Polled
 from flowlog.streams.runtime.version_guard import HeldBack, VersionGuard

@@ -5,9 +5,9 @@ from dataclasses import replace
 from itertools import pairwise
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.letters import AppLetters
-from flowlog.streams.control.offset_checks import missing_input
-from flowlog.streams.control.reset import connector_notes, plan_reset, survey_reset
+from flowlog.streams.control.checks.offset_checks import missing_input
+from flowlog.streams.control.commands.reset import connector_notes, plan_reset, survey_reset
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.testing.workers import NotSettledError
 from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import FOLDS, STREAM_SINKS

@@ -6,10 +6,10 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.change_survey import survey_change
-from flowlog.streams.control.letters import open_letters
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.placement_log import as_placed
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.planning.change_survey import survey_change
+from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.transports.memory.backup import MemoryBackup

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, replace
 
-from flowlog.streams.control.version_diff import diff_versions
+from flowlog.streams.control.commands.rebuild.version_diff import diff_versions
 from tests.streams.life.advice import enter, follow
 from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, NEEDS, SINKS, TABLE_SINKS, WINDOWS

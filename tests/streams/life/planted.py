@@ -22,11 +22,13 @@ BUGS = {
     ),
     "a kept table lacks the rows that were written during the build": (
         "rebuild_table",
-        Bug("control.switch:VersionSwitch.entry", "self._kept.copy()", "pass"),
+        Bug("control.commands.rebuild.switch:VersionSwitch.entry", "self._kept.copy()", "pass"),
     ),
     "a letter forgets which tables got its record in a switch": (
         "rollback",
-        Bug("control.carried_letters:LetterCarrier.carried", "tuple(sorted(counted))", "()"),
+        Bug(
+            "control.planning.carried_letters:LetterCarrier.carried", "tuple(sorted(counted))", "()"
+        ),
     ),
     "a replay repeats what a backfill has read": (
         "backfill_window",
@@ -38,11 +40,15 @@ BUGS = {
     ),
     "a sink ignores that its target has records which the broker has lost": (
         "restore_broker",
-        Bug("control.sink_starts:start_of", "if fork is not None:", "if False:"),
+        Bug("control.resources.sink_starts:start_of", "if fork is not None:", "if False:"),
     ),
     "a repartitioning forgets how far each task has read the input": (
         "repartition",
-        Bug("control.task_split:TaskSplit._commits_of", "self._taken(source, number)", "{}"),
+        Bug(
+            "control.commands.repartition.task_split:TaskSplit._commits_of",
+            "self._taken(source, number)",
+            "{}",
+        ),
     ),
     "reading the input again brings a forgotten key back": (
         "forget",

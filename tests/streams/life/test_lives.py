@@ -29,7 +29,11 @@ RARE_STORIES = {
 BUGS = {
     "a reset keeps the letters of records that it reads again": (
         "reset",
-        Bug("control.reset:_drop_letters", 'store.ask(letters, "dropped", READ_AGAIN)', "pass"),
+        Bug(
+            "control.commands.reset:_drop_letters",
+            'store.ask(letters, "dropped", READ_AGAIN)',
+            "pass",
+        ),
     ),
     "a new version writes results while it is built": (
         "rebuild",
@@ -38,7 +42,7 @@ BUGS = {
     "a sink ignores the offsets of its target": (
         "rebuild",
         Bug(
-            "control.sink_starts:_wanted_start",
+            "control.resources.sink_starts:_wanted_start",
             "offset=offset, position=position",
             "offset=held.start, position=position",
         ),

@@ -4,8 +4,8 @@ from math import inf
 
 from msgspec.structs import replace
 
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import CommitRefusedError, Committed
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import read_mark

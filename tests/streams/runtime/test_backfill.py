@@ -12,10 +12,10 @@ import pytest
 import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
-from flowlog.streams.control.change_plan import doubts, problems
-from flowlog.streams.control.inventory import Inventory
-from flowlog.streams.control.letters import AppLetters
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.planning.change_plan import doubts, problems
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.ports import CommitRefusedError
 from flowlog.streams.progress import polls

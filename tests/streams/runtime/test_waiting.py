@@ -7,7 +7,7 @@ from unittest.mock import ANY, Mock, call
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark

@@ -15,7 +15,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.app_topics import AppTopics
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.memory.disk import Disk

@@ -3,15 +3,15 @@
 from contextlib import contextmanager
 from functools import partial
 
-from flowlog.streams.control.connector_removal import prepare_removal
-from flowlog.streams.control.driver import run_command
-from flowlog.streams.control.forget import prepare_forget
-from flowlog.streams.control.forget_plan import plan_forget
-from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.repartition import prepare_repartition
-from flowlog.streams.control.reset import FROM_START, prepare_reset, survey_reset
-from flowlog.streams.control.sink_resync import prepare_sink_resync
-from flowlog.streams.control.source_resync import prepare_source_resync
+from flowlog.streams.control.commands.connector_removal import prepare_removal
+from flowlog.streams.control.commands.driver import run_command
+from flowlog.streams.control.commands.forget.forget import prepare_forget
+from flowlog.streams.control.commands.forget.forget_plan import plan_forget
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.commands.repartition.repartition import prepare_repartition
+from flowlog.streams.control.commands.reset import FROM_START, prepare_reset, survey_reset
+from flowlog.streams.control.commands.sink_resync import prepare_sink_resync
+from flowlog.streams.control.commands.source_resync import prepare_source_resync
 from flowlog.streams.queries.texts import key_from_text
 
 

@@ -4,7 +4,7 @@ from contextlib import nullcontext
 from copy import deepcopy
 
 import flowlog as fl
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.testing.workers import Faults, WorkerSimulation
 
 

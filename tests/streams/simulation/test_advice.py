@@ -6,9 +6,12 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.control.repartition import survey_repartition
-from flowlog.streams.control.repartition_plan import order_warnings, plan_repartition
-from flowlog.streams.control.reset import erasure_warning, survey_reset
+from flowlog.streams.control.commands.repartition.repartition import survey_repartition
+from flowlog.streams.control.commands.repartition.repartition_plan import (
+    order_warnings,
+    plan_repartition,
+)
+from flowlog.streams.control.commands.reset import erasure_warning, survey_reset
 from flowlog.streams.topology.names import application_id, changelog_topic
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation.test_changes import actions, plan_of, shop

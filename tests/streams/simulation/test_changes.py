@@ -7,10 +7,10 @@ import pytest
 import flowlog as fl
 from flowlog.client.positions import parse_position
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.change_survey import survey_change
-from flowlog.streams.control.forget import survey_forget
-from flowlog.streams.control.forget_plan import plan_forget
-from flowlog.streams.control.sink_resync import open_for_repair, plan_repair
+from flowlog.streams.control.commands.forget.forget import survey_forget
+from flowlog.streams.control.commands.forget.forget_plan import plan_forget
+from flowlog.streams.control.commands.sink_resync import open_for_repair, plan_repair
+from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation import commands

@@ -6,11 +6,11 @@ from dataclasses import make_dataclass, replace
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control import previous_version
-from flowlog.streams.control.forget import survey_forget
-from flowlog.streams.control.forget_plan import plan_forget
-from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.reset import connector_notes, plan_reset, survey_reset
+from flowlog.streams.control.commands.forget.forget import survey_forget
+from flowlog.streams.control.commands.forget.forget_plan import plan_forget
+from flowlog.streams.control.commands.rebuild import previous_version
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.commands.reset import connector_notes, plan_reset, survey_reset
 from flowlog.streams.runtime.connectors import sinking
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.io.test_repair import Database, OwnSink, Site

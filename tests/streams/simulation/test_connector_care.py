@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.change_plan import doubts
-from flowlog.streams.control.forget_plan import plan_forget
-from flowlog.streams.control.inventory import take_inventory
-from flowlog.streams.control.source_resync import _spares
+from flowlog.streams.control.commands.forget.forget_plan import plan_forget
+from flowlog.streams.control.commands.source_resync import _spares
+from flowlog.streams.control.planning.change_plan import doubts
+from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.connectors import resnapshot
 from tests.streams.simulation import commands

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.erasure_log import ErasureLog
+from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.transports.memory.machine import Killed
 from flowlog.testing.workers import Faults, WorkerSimulation

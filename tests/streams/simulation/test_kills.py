@@ -6,7 +6,7 @@ from typing import get_args
 
 import pytest
 
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.transports.memory.machine import Killed, Point
 from tests.streams.simulation import commands

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.simulation import commands
 from tests.streams.simulation.test_changes import ListSink, deploy

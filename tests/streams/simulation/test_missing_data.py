@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.cli.doctor.missing_data import check_letters
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.losses import noted_losses
 from tests.streams.simulation import commands
 from tests.streams.simulation.test_repartition import Story, append, started

@@ -7,9 +7,9 @@ import pytest
 from msgspec import structs
 
 import flowlog as fl
-from flowlog.streams.control.control_log import ControlLog
-from flowlog.streams.control.letters import AppLetters
-from flowlog.streams.control.logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.control_log import ControlLog
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.errors import StateError
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import definition_topic, failure_topic

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.change_survey import survey_change
-from flowlog.streams.control.input_growth import shows_growth
+from flowlog.streams.control.checks.input_growth import shows_growth
+from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.streams.partitioner import PARTITIONERS
 from tests.streams.simulation import commands
 from tests.streams.simulation.test_repartition import Story, append, key_of, started
@@ -97,7 +97,9 @@ def test_a_table_of_a_grown_compacted_topic_is_not_recomputed_unasked():
 @pytest.mark.parametrize("loss", ["are deleted", "is compacted", "were deleted before"])
 def test_a_backfill_from_incomplete_input_is_refused_until_that_is_accepted(loss, monkeypatch):
     if loss == "were deleted before":  # They expire after the worker's start.
-        monkeypatch.setattr("flowlog.streams.control.app_topics.input_problems", lambda *_: ())
+        monkeypatch.setattr(
+            "flowlog.streams.control.watches.app_topics.input_problems", lambda *_: ()
+        )
     with started(lists()) as story:
         if loss == "is compacted":
             story.cluster.settings["in"]["cleanup.policy"] = "compact"

@@ -4,8 +4,8 @@ import pytest
 
 from flowlog.streams.activity.inactive_versions import read_inactive
 from flowlog.streams.activity.operations import read_operations
-from flowlog.streams.control.resync import request_resyncs
-from flowlog.streams.control.version_diff import build_progress, diff_versions
+from flowlog.streams.control.commands.rebuild.version_diff import build_progress, diff_versions
+from flowlog.streams.control.logs.resync import request_resyncs
 from flowlog.streams.stored.resyncs import Resync
 from tests.streams.simulation import commands
 from tests.streams.simulation.till import Till

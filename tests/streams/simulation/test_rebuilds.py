@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.logs import VersionLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import BY_KEY
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands

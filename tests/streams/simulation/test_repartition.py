@@ -10,7 +10,7 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.partitioner import partition_by_crc32, partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.testing.workers import WorkerSimulation

@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.corrections import plan_corrections
-from flowlog.streams.control.inventory import take_inventory
-from flowlog.streams.control.resync import request_resyncs, wait_for_resyncs
+from flowlog.streams.control.logs.resync import request_resyncs, wait_for_resyncs
+from flowlog.streams.control.planning.corrections import plan_corrections
+from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.testing.workers import Faults, WorkerSimulation

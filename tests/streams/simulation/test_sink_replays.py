@@ -3,7 +3,7 @@
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.sink_resync import apply_repair, open_for_repair, plan_repair
+from flowlog.streams.control.commands.sink_resync import apply_repair, open_for_repair, plan_repair
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.connectors import sinking
 from flowlog.streams.runtime.connectors.sink_replays import SinkReplays

@@ -9,7 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import SinkInfo
-from flowlog.streams.control.version_diff import build_progress, diff_versions
+from flowlog.streams.control.commands.rebuild.version_diff import build_progress, diff_versions
 from tests.streams.simulation import commands
 from tests.streams.simulation.till import START_MS, Till, customer
 

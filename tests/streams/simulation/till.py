@@ -3,9 +3,9 @@
 from collections import Counter
 
 import flowlog as fl
-from flowlog.streams.control.letters import AppLetters
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.rebuild import Rebuild
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 

@@ -12,8 +12,8 @@ from flowlog.client.bounded import BoundedReader, stable_ranges
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.control.app_topics import AppTopics
-from flowlog.streams.control.control_log import ControlLog
+from flowlog.streams.control.logs.control_log import ControlLog
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import OFFSET_UNKNOWN, CommitRefusedError, Committed, GroupTerms

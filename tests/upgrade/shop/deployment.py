@@ -12,7 +12,7 @@ from pathlib import Path
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.control.letters import AppLetters
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.login_node import LOGIN
 from tests.upgrade import releases

@@ -14,8 +14,8 @@ from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.connectors.postponing import PostponingWriter, RowConflictError
 from flowlog.streams.connectors.protocols import BadRowError, SinkBatch, SinkRow, SinkWriter
-from flowlog.streams.control.logs import VersionLog
-from flowlog.streams.control.sink_starts import read_sink_commits
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.resources.sink_starts import read_sink_commits
 from flowlog.streams.stored.sink_positions import SinkCommit
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.names import application_id

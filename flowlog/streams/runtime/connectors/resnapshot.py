@@ -23,10 +23,14 @@ from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange
 from flowlog.streams.connectors.protocols import BadRow
-from flowlog.streams.control.connector_log import ConnectorLog, SnapshotWritten
-from flowlog.streams.control.connector_runs import RUNTIME_POSITION, own_positions
+from flowlog.streams.control.commands.source_resync import (
+    RESYNC_POSITION,
+    SnapshotProgress,
+    progress_in,
+)
 from flowlog.streams.control.creating import ids_of
-from flowlog.streams.control.source_resync import RESYNC_POSITION, SnapshotProgress, progress_in
+from flowlog.streams.control.logs.connector_log import ConnectorLog, SnapshotWritten
+from flowlog.streams.control.resources.connector_runs import RUNTIME_POSITION, own_positions
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.topology.connectors import DeclaredSource
 

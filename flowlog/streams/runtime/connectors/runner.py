@@ -18,8 +18,8 @@ from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
 from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
-from flowlog.streams.control.connector_runs import hint_for
-from flowlog.streams.control.matches import may_pass
+from flowlog.streams.control.logs.matches import may_pass
+from flowlog.streams.control.resources.connector_runs import hint_for
 from flowlog.streams.ports import Admin, Background, CommitRefusedError, GroupTerms, Transport, Work
 from flowlog.streams.runtime.results.failures import line_of_user
 from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource

@@ -20,15 +20,15 @@ from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
 from flowlog.streams.connectors.protocols import BadRowError, SinkRow
-from flowlog.streams.control.connector_log import (
+from flowlog.streams.control.logs.app_logs import LetterLog
+from flowlog.streams.control.logs.connector_log import (
     ConnectorLog,
     ResultsRepeated,
     RowsInDoubt,
     SinkReplay,
 )
-from flowlog.streams.control.erased_results import ErasedResults
-from flowlog.streams.control.letters import ERASED, AppLetters
-from flowlog.streams.control.logs import LetterLog
+from flowlog.streams.control.logs.erased_results import ErasedResults
+from flowlog.streams.control.resources.letters import ERASED, AppLetters
 from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, SinkRecord, State
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import Work

@@ -28,11 +28,11 @@ from flowlog.streams.connectors.protocols import (
     SinkRun,
 )
 from flowlog.streams.connectors.referenced import RESET_HEADER, tables_referring_to
-from flowlog.streams.control.connector_log import ConnectorLog, SinkReplay
-from flowlog.streams.control.connector_removal import refuse_removed
+from flowlog.streams.control.commands.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
-from flowlog.streams.control.erased_results import ErasedResults
-from flowlog.streams.control.sink_starts import (
+from flowlog.streams.control.logs.connector_log import ConnectorLog, SinkReplay
+from flowlog.streams.control.logs.erased_results import ErasedResults
+from flowlog.streams.control.resources.sink_starts import (
     SinkStart,
     read_sink_commits,
     run_of,

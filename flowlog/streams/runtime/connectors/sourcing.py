@@ -19,11 +19,11 @@ from flowlog.streams.connectors.protocols import (
     ConnectorError,
     SourceRun,
 )
-from flowlog.streams.control.connector_log import ConnectorLog, note_history_end
-from flowlog.streams.control.connector_removal import refuse_removed
+from flowlog.streams.control.commands.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
-from flowlog.streams.control.erasure_log import ErasureLog
-from flowlog.streams.control.type_log import SourceTypePublisher
+from flowlog.streams.control.logs.connector_log import ConnectorLog, note_history_end
+from flowlog.streams.control.logs.erasure_log import ErasureLog
+from flowlog.streams.control.logs.type_log import SourceTypePublisher
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.records import UNSET, Rec, Tombstone

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from flowlog.streams.connectors.protocols import ConnectorError
-from flowlog.streams.control.erasure_log import ErasureLog
-from flowlog.streams.control.logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.connectors import DeclaredSink

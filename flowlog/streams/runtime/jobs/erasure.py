@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.erasure_log import ErasureLog, input_ends, partitions_behind
+from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.steps.old_records import take_eras
 from flowlog.streams.runtime.tasks.shares import Share

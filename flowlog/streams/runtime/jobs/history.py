@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.connector_log import ConnectorLog, HistoryEnded
+from flowlog.streams.control.logs.connector_log import ConnectorLog, HistoryEnded
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic
 
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.streams.control.control_log import ControlLog
+from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.ports import Transport
 from flowlog.streams.runtime.links import Links
 from flowlog.streams.runtime.step_runner import StepRunner

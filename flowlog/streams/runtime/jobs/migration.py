@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.control.state_changes import has_other_code
+from flowlog.streams.control.checks.state_changes import has_other_code
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task

@@ -14,8 +14,8 @@ from typing import Final
 
 from flowlog.base.logs import RARELY
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.control_log import LOOK_S
-from flowlog.streams.control.logs import LetterLog
+from flowlog.streams.control.logs.app_logs import LetterLog
+from flowlog.streams.control.logs.control_log import LOOK_S
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.ports import Work
 from flowlog.streams.runtime.steps.surroundings import Surroundings

@@ -1,4 +1,4 @@
-"""Writes a table's rows to its outputs again, as `control.resync` asks. Input goes on between two batches.
+"""Writes a table's rows to its outputs again, as `control.logs.resync` asks. Input goes on between two batches.
 
 To correct its outputs, the task copies its part of the earlier table into a scratch store, deletes the
 rows that it does not have, and then writes those that differ. A key may belong to another task than
@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.client.bounded import BoundedReader
-from flowlog.streams.control.resync import ResyncLog, unfinished_partitions
+from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.operators.foreign_key_join import result_of
 from flowlog.streams.records import Tombstone
 from flowlog.streams.runtime.tasks.shares import Share

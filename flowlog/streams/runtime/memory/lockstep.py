@@ -15,11 +15,11 @@ from math import inf
 from typing import Final
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.change_plan import problems
-from flowlog.streams.control.history_checks import history_problems
-from flowlog.streams.control.inventory import take_inventory
-from flowlog.streams.control.placement_log import as_placed
-from flowlog.streams.control.topics import prepare_topics
+from flowlog.streams.control.checks.history_checks import history_problems
+from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.planning.change_plan import problems
+from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.local import LocalTables, QueryService

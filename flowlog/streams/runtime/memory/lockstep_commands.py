@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from flowlog.streams.control.driver import run_command
-from flowlog.streams.control.rebuild import Rebuild
-from flowlog.streams.control.repartition import prepare_repartition
+from flowlog.streams.control.commands.driver import run_command
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
+from flowlog.streams.control.commands.repartition.repartition import prepare_repartition
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.lockstep_loop import PAUSE_S

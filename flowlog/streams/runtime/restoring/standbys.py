@@ -21,7 +21,7 @@ from flowlog.assignors.spec import Assignor, GroupSpec, MemberSpec, TopicSpec
 from flowlog.assignors.standby_assignment import inheritance
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.state_changes import is_migrating
+from flowlog.streams.control.checks.state_changes import is_migrating
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import (
     Admin,

@@ -1,6 +1,6 @@
 """Checks that a task's stores, its last commit and the app's code belong together.
 
-These checks need the stored rows or the task's own commit. `control.start_checks` has those that a worker
+These checks need the stored rows or the task's own commit. `control.checks.start_checks` has those that a worker
 runs before it joins its group.
 """
 

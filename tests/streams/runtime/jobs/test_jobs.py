@@ -8,9 +8,9 @@ from itertools import combinations
 import pytest
 
 import flowlog as fl
-from flowlog.streams.control.connector_log import note_history_end
-from flowlog.streams.control.letters import AppLetters
-from flowlog.streams.control.resync import request_resyncs
+from flowlog.streams.control.logs.connector_log import note_history_end
+from flowlog.streams.control.logs.resync import request_resyncs
+from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.runtime.jobs.replay import ReplayShare

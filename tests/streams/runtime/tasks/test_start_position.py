@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 import flowlog as fl
-from flowlog.streams.control.change_plan import doubts
-from flowlog.streams.control.inventory import Inventory
+from flowlog.streams.control.planning.change_plan import doubts
+from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.runtime.tasks.state_check import Start
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import start_position

@@ -1,0 +1,1 @@
+"""Compares an app's code with its stored state, offsets, input and topics."""

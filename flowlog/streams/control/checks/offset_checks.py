@@ -1,0 +1,226 @@
+"""Compares an app's offsets with its topics: would records be skipped, or count twice?
+
+These checks ask the cluster. `start_checks` has those that need only the inventory.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterator, Mapping
+from math import inf
+from typing import Final
+
+from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.client.offsets import (
+    OffsetRange,
+    Partition,
+)
+from flowlog.streams.control.resources.inventory import Inventory, filled_topics, kind_of
+from flowlog.streams.errors import StateError
+from flowlog.streams.losses import note_loss
+from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import offsets_moved, rebuild_command
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
+from flowlog.wire.unread import deleted_unread
+
+from .lost_offsets import may_resume
+
+log: Final = logging.getLogger("flowlog.streams.start")
+
+
+def moved_offsets(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Errors for tables with state whose input offsets are missing or were set externally.
+
+    A worker finds out more when it has restored the table; see `StateCheck`.
+    """
+    committed = {topic for topic, _ in inventory.positions}
+    has_offsets = inventory.positions or inventory.foreign_offsets or inventory.fresh
+    for sub_topology in topology.sub_topologies:
+        topics = [source.topic.name for source in sub_topology.sources]
+        is_direct = not any(source.is_repartition for source in sub_topology.sources)
+        if not has_offsets and is_direct and may_resume(sub_topology):
+            continue  # The next worker recovers them.
+        for node in sub_topology.stores:
+            if committed.isdisjoint(topics) and filled_topics(admin, [topology.changelog_of(node)]):
+                yield offsets_moved(
+                    topology.app,
+                    f"table {node.name} has state, but the offsets of {', '.join(topics)} are gone"
+                    " or were set by another program",
+                    topics[0],
+                )
+    yield from foreign_offsets(admin, topology, inventory)
+
+
+def foreign_offsets(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Fetch the inputs of `counted_again` and run it, unless the app committed all offsets."""
+    offsets = {**inventory.foreign_offsets, **_deleted_offsets(admin, topology, inventory)}
+    if not offsets:
+        return
+    filled = filled_topics(admin, {topology.changelog_of(node) for _, node in topology.stores()})
+    yield from counted_again(topology, offsets, admin.end_offsets(offsets), filled)
+
+
+def _deleted_offsets(
+    admin: Admin, topology: Topology, inventory: Inventory
+) -> dict[Partition, int]:
+    """Offset 0 for the topics that the app has read, and that have no offsets any more."""
+    committed = {topic for topic, _ in inventory.positions}
+    committed |= {part.topic for part in (*inventory.foreign_offsets, *inventory.fresh)}
+    topics = [t for t in topology.stream_topics() - committed if inventory.is_same_topic(t)]
+    if not topics or not admin.settings.reads_from_start or admin.members(topology.app):
+        return {}  # A worker that has just joined has yet to commit.
+    return {part: 0 for topic in topics for part in admin.partitions([topic])}
+
+
+def counted_again(
+    topology: Topology,
+    offsets: Mapping[Partition, int],
+    ends: Mapping[Partition, int],
+    filled: Collection[str],
+) -> Iterator[StateError]:
+    """Errors for topics that stateless tasks would replay into tables, counting records twice.
+
+    Stateful tasks record how far they have read, and are checked after restore; see `StateCheck`.
+
+    Args:
+        offsets: the group's offsets that another program has set.
+        ends: the end offsets of those partitions.
+        filled: the changelogs that are not empty.
+    """
+    for sub_topology in topology.sub_topologies:
+        if not all(node.mirrors_topic for node in sub_topology.stores):
+            continue  # A topic's table records offsets only when that topic has changed.
+        tables = [
+            node.name
+            for node in _state_behind(topology, sub_topology)
+            if topology.changelog_of(node) in filled
+        ]
+        for source in sub_topology.sources:
+            parts = [part for part in sorted(offsets) if part.topic == source.topic.name]
+            moved = [part for part in parts if offsets[part] < ends[part]]
+            if tables and moved:
+                yield offsets_moved(
+                    topology.app,
+                    f"the offsets of {source.topic.name} are gone or were set by another program:"
+                    f" table {tables[0]} may already include records from offset"
+                    f" {offsets[moved[0]]} on",
+                    source.topic.name,
+                )
+
+
+def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]:
+    """The stateful tables downstream of a sub-topology."""
+    left, seen = [start], set[int]()
+    while left:
+        sub_topology = left.pop()
+        if sub_topology.number not in seen:
+            seen.add(sub_topology.number)
+            yield from sub_topology.stores
+            left += (
+                topology.sub_topology_of(written.topic.name) for written in sub_topology.writes
+            )
+
+
+def stranded_records(
+    admin: Admin, topology: Topology, inventory: Inventory
+) -> Iterator[StateError]:
+    """Errors for repartition topics that no step reads any more, with input for a remaining table.
+
+    Without a table to go by, a new repartition topic indicates that the step was renamed.
+    """
+    app = topology.app
+    tables = {node.name for _, node in topology.stores()}
+    has_new = any(
+        kind_of(app, topic.name) == "repartition" and topic.name not in inventory.partition_counts
+        for topic in topology.internal_topics
+    )
+    stranded = {
+        topic
+        for (topic, _), position in inventory.positions.items()
+        if topic in inventory.unused_topics
+        and (tables.intersection(position.stores) if position.stores else has_new)
+    }
+    for topic in sorted(stranded):
+        if _has_unread_records(admin, app, topic):
+            yield StateError(
+                f"no step reads {topic} any more, but it has unprocessed records",
+                code="STEP_RENAMED",
+                hint="keep the step's old name, or run the old code until its lag is 0; to discard"
+                " the records, delete the topic",
+                try_command=f"flowlog topics delete {topic}",
+            )
+
+
+def _has_unread_records(admin: Admin, app: str, topic: str) -> bool:
+    """Whether more than marks, which have no key, follow the app's offsets."""
+    read, ranges = _offsets_of(admin, app), stable_ranges(admin, admin.partitions([topic]))
+    unread = {part: OffsetRange(read.get(part, 0), one.end) for part, one in ranges.items()}
+    return any(record.key is not None for record in read_records(admin, unread))
+
+
+def _offsets_of(admin: Admin, app: str) -> dict[Partition, int]:
+    return {Partition(one.topic, one.partition): one.offset for one in admin.commits(app)}
+
+
+def missing_input(
+    admin: Admin, sources: Collection[str], topology: Topology | None
+) -> Iterator[str]:
+    """Warnings of input topics that have lost records, which recomputed tables will lack."""
+    for topic in sorted(topology.stream_topics().intersection(sources)) if topology else ():
+        if "compact" in admin.topic_settings(topic).get("cleanup.policy", ""):
+            yield f"{topic} is compacted: the new tables will lack the records that it has dropped"
+    ranges = admin.offset_ranges(admin.partitions(sources))
+    for topic in sorted({part.topic for part, found in ranges.items() if found.start}):
+        yield f"the first records of {topic} were deleted: the new tables will lack them"
+
+
+def report_deleted_input(admin: Admin, topology: Topology, inventory: Inventory) -> None:
+    """Log the input that retention deleted while the app was down."""
+    topics = set(topology.source_topics()) & inventory.partition_counts.keys()
+    offsets = {
+        p: at for p, at in _offsets_of(admin, topology.app).items() if at and p.topic in topics
+    }
+    for part, held in sorted(admin.offset_ranges(offsets).items()):
+        if deleted_unread((part.topic, part.number, offsets[part]), held.start):
+            note_loss("input")
+        if held.start > offsets[part]:
+            log.error(
+                "%s: offsets %d to %d of %s were deleted before the app read them, so its results"
+                " lack these records. Check the topic's retention",
+                topology.app,
+                offsets[part],
+                held.start - 1,
+                part,
+            )
+
+
+def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventory) -> None:
+    """Log the tables whose topics may have dropped deletes while the app was down."""
+    last_ms = max((position.at_ms for position in inventory.positions.values()), default=0)
+    down_ms = admin.clock.now_ms() - last_ms
+    tables = topology.table_topics()
+    for topic in sorted(tables & inventory.tables & inventory.partition_counts.keys()):
+        if not last_ms or down_ms < deletes_kept_ms(admin, topic):
+            continue
+        ends = admin.end_offsets(admin.partitions([topic]))
+        read = _offsets_of(admin, topology.app)
+        has_changed = any(end > read.get(part, 0) + 1 for part, end in ends.items())  # 1: a marker
+        if has_changed and not admin.members(topology.app):
+            note_loss("deletes")
+            log.error(
+                "%s: the app was down for longer than %s keeps deletes (delete.retention.ms), so its"
+                " table may keep rows that were deleted meanwhile. To recompute it, raise version="
+                " and run: %s%s",
+                topology.app,
+                topic,
+                rebuild_command([topic]),
+                admin.settings.option,
+            )
+
+
+def deletes_kept_ms(admin: Admin, topic: str) -> float:
+    """How long compaction leaves a delete in the topic."""
+    settings = admin.topic_settings(topic)
+    is_compacted = "compact" in settings.get("cleanup.policy", "compact")
+    return int(settings.get("delete.retention.ms") or DELETES_KEPT_MS) if is_compacted else inf

@@ -1,0 +1,137 @@
+"""Finds the sinks and output topics of tables that come back after the app has run without them.
+
+Such a sink has missed updates and deletes. Only its target knows which rows it has, so the target must
+be written anew. A worker does not empty a target unasked, so it refuses the sink until a resync.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+
+from flowlog.base.text_values import plural
+from flowlog.streams.control.creating import ids_of
+from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.connector_log import ConnectorLog
+from flowlog.streams.control.logs.resync import ResyncLog, last_positions
+from flowlog.streams.control.resources.changelog_pair import ChangelogPair
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.definition import StoreDefinition
+from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.topology import Topology
+
+
+def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
+    """`live`: the inventory of the live version, with its definitions."""
+    yield from _returned_topics(admin, topology, live)
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        table, topic = sink.table, sink.topic.name
+        if (
+            not table
+            or topic not in output_topics(table)
+            or not _has_run_without(live, table, topic)
+        ):
+            continue
+        ends = {p.number: end for p, end in admin.end_offsets(admin.partitions([topic])).items()}
+        if not any(ends.values()):
+            continue
+        is_switch = topology.app != live.app  # A switch writes all rows to a new output.
+        if _was_resynced(admin, sink, table, ends) and (
+            is_switch or _is_asked_for_rows(admin, live, table, topic)
+        ):
+            continue
+        first = "" if is_switch else "stop the workers, and "
+        yield StateError(
+            f"{live.app} has run without sink {sink.name}, so its target may have rows that"
+            f" {table.name} has changed or deleted since",
+            code="SINK_RETURNED",
+            hint=f"{first}resync the sink with this code. If the sink cannot empty its target, delete"
+            " the rows yourself and add --emptied. Or give the sink a new name= and an empty target",
+            try_command=f"flowlog sink resync APP {sink.name}",
+        )
+
+
+def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
+    """Unlike a sink's target, a topic can be read, so it is refused only for rows that would stay."""
+    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    is_switch = topology.app != live.app
+    for _, table in topology.tables():
+        for topic in sorted(set(output_topics(table)) - of_sinks):
+            if not _has_run_without(live, table, topic) or not _was_output(
+                admin, live, table, topic
+            ):
+                continue
+            # Before a switch, it is unknown which keys the next version's table will have.
+            if count := _count_stale_keys(
+                admin, topic, "" if is_switch else topology.changelog_of(table)
+            ):
+                yield StateError(
+                    f"{live.app} has run without writing {table.name} to {topic}, so that topic has"
+                    f" {plural(count, 'row')} that the table may have deleted since",
+                    code="SINK_RETURNED",
+                    hint="write to a new topic, or delete this one if its readers can start over"
+                    + (
+                        "; or pass --accept-stale-rows"
+                        if is_switch
+                        else "; in both cases give .to() backfill=True"
+                    ),
+                    try_command=f"flowlog topics delete {topic}",
+                )
+
+
+def _was_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> bool:
+    """In the live version, or in the one that is kept for a rollback."""
+    name, definitions = name_and_version(live.app)[0], list(live.definitions)
+    if previous := VersionLog(admin, name).refresh().previous:
+        definitions += read_definitions(admin, application_id(name, previous.version))
+    stores = (one.stores.get(table.name) for one in definitions)
+    return any(one and topic in (one.outputs or ()) for one in stores)
+
+
+def _count_stale_keys(admin: Admin, topic: str, changelog: str) -> int:
+    """How many keys have a row in the topic, and none in the changelog."""
+    with closing(ChangelogPair(admin, topic, changelog)) as rows:
+        rows.read(admin.end_offsets(admin.partitions({topic, changelog} - {""})))
+        return sum(one.new is None for one in rows.differences())
+
+
+def _has_run_without(live: Inventory, table: StoreNode, topic: str) -> bool:
+    """False in doubt, and in a rolling deploy that adds the sink: the last definition then has it."""
+    if topic not in live.partition_counts or not (live.positions and live.definitions):
+        return False
+    stores = [*live.definitions[-1].stores.values(), *live.definition.stores.values()]
+    # A table that was removed together with its sink has not changed since.
+    own = [one.stores[table.name] for one in live.definitions if table.name in one.stores]
+    return lacks_output(stores + own[-1:], topic)
+
+
+def lacks_output(stores: Iterable[StoreDefinition], topic: str) -> bool:
+    """Whether it is known that none of these stores writes to the topic."""
+    return all(one.outputs is not None and topic not in one.outputs for one in stores)
+
+
+def _was_resynced(admin: Admin, sink: DeclaredSink, table: StoreNode, ends: dict[int, int]) -> bool:
+    """Whether the target was emptied after the sink's last result.
+
+    Any resync will do for windows, because the target may have the only copy of the expired ones.
+    """
+    topic, has_windows = sink.topic.name, bool(table.window or table.window_of_rows)
+    moves = (
+        ConnectorLog(admin, sink.app)
+        .read()
+        .moves_of(sink.name, topic, ids_of(admin, [topic])[topic])
+    )
+    return any(one.ends == ends and (has_windows or one.starts == ends) for one in moves)
+
+
+def _is_asked_for_rows(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> bool:
+    """False if a task without the sink has taken the request of the resync, and so written nothing."""
+    tasks = last_positions(live.positions, table.name).values()
+    taken = max((one.resync.number for one in tasks), default=0)
+    requests = ResyncLog(admin, live.app).read().entries
+    return any(topic in one.topics and one.number > taken for one in requests)

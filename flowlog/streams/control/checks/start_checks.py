@@ -1,0 +1,521 @@
+"""Compares an app's code with the state that its earlier versions left on the cluster.
+
+Without these checks, a worker would silently orphan state, misread it or run without it. They need only
+the `Inventory`, and `change_plan` turns their findings into a plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
+from itertools import product
+from typing import Final
+
+from flowlog.streams.control.logs.resync import last_positions
+from flowlog.streams.control.resources.findings import ChangeFinding, needs_recompute
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.control.resources.left_connectors import left_connector_warnings
+from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.refusals import (
+    UNDO,
+    cannot_backfill,
+    migrate_hint,
+    missed_erasure,
+    rebuild_command,
+    rebuild_hint,
+    state_type_changed,
+    unfinished_reset,
+)
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.stored.start_position import steps_moved_ahead
+from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_of
+from flowlog.streams.topology.compile import in_order
+from flowlog.streams.topology.definition import MIGRATED_AWAY, Change, Definition, compare, define
+from flowlog.streams.topology.names import changelog_topic, definition_topic
+from flowlog.streams.topology.nodes import (
+    StoreNode,
+    source_topics,
+)
+from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.topology import (
+    Source,
+    SubTopology,
+    Topology,
+    internal_partition_counts,
+)
+from flowlog.streams.topology.wiring import KEY_FIELD, KEY_FUNCTION
+
+from .history_checks import late_histories
+from .state_changes import event_problems, migrated_tables, removed_events, row_problems
+
+_BACKFILL: Final = "give it backfill=True before its first start"
+
+
+def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """The refusals, with the most basic one first, and then the warnings."""
+    if inventory.is_resetting:
+        yield ChangeFinding.of(unfinished_reset(topology.app, inventory.moving_to))
+        return
+    now = define(topology, inventory.topic_ids, inventory.definition)
+    yield from _refusals(topology, inventory)
+    yield from _offset_warnings(topology, inventory)
+    yield from _code_warnings(topology, inventory, now)
+    yield from removed_events(inventory.definition, now)
+    yield from left_connector_warnings(inventory.left_connectors)
+
+
+def _offset_warnings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    moved = {part.topic for part in inventory.foreign_offsets}
+    for topic in sorted(moved & topology.stream_topics()):
+        message = (
+            f"another program has set the offsets of {topic}, so records may be skipped or repeated"
+        )
+        yield ChangeFinding(
+            "", message, hint=rebuild_hint(topology.app, "ignore this if you meant it")
+        )
+    for node, topic in _backfills_on_foreign_offsets(topology, inventory):
+        message = f"if the backfill of {node.name} was not complete, it lacks records: its position was lost with the offsets of {topic}"
+        yield needs_recompute(node.name, message)
+    for topic in resumed_topics(topology, inventory):
+        for node in topology.sub_topology_of(topic).stores:
+            message = f"the last version did not write {topic}, so {node.name} lacks the records of that time"
+            yield needs_recompute(node.name, message)
+    for name, ahead_ms in sorted(_moved_ahead(topology, inventory).items()):
+        message = f"{name} now shares its time with a topic that is {ahead_ms / 1000:.1f} s ahead: its unread records of that time will be late or expired"
+        yield needs_recompute(name, message, cheaper="let the previous code catch up first")
+
+
+def _code_warnings(
+    topology: Topology, inventory: Inventory, now: Definition
+) -> Iterator[ChangeFinding]:
+    """Changes that may make a table wrong, but may also be intended."""
+    if any(inventory.lost_definitions.get(name, now.id) != now.id for name in now.stores):
+        message = f"{definition_topic(topology.app)} lacks the app's last definition, so it is unknown which tables were computed by other functions"
+        yield ChangeFinding("", message, hint=rebuild_hint(topology.app))
+    migrated = migrated_tables(topology, inventory.definition, now)
+    changes = [one for one in compare(inventory.definition, now) if one.store not in migrated]
+    changed = {one.store for one in changes if one.kind == "code"} - inventory.unaffected_groups
+    yield from _late_outputs(topology, inventory, changes)
+    for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
+        message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
+        yield needs_recompute(name, message, cheaper="ignore this if every record keeps its time")
+    for name, topic in {one.store: one.detail for one in changes if one.kind == "key"}.items():
+        message = f"the key= of source {topic} has changed: its topic and {name} have the earlier records under their old keys"
+        hint = "ignore this if every record keeps its key. Otherwise keep the old key= and add a table with by=, or start anew: give the source a new name, and reset the app"
+        yield ChangeFinding(name, message, hint=hint)
+    for _, node in topology.stores():
+        if node.name in changed:
+            effect = (
+                "it will be wrong unless the existing rows give the same results"
+                if node.derived_from
+                else "its existing rows are those of the earlier code until it is recomputed"
+            )
+            yield needs_recompute(node.name, f"{node.name} has changed: {effect}")
+        elif _has_missed_records(topology, inventory, node):
+            message = f"the app has run without {node.name}, which lacks the records of that time"
+            yield needs_recompute(node.name, message)
+        elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
+            old_python, _, old_code = old.code.partition(":")
+            python, _, code = now.stores[node.name].code.partition(":")
+            # Steps without functions have the same checksum under any Python.
+            if old_code and old_python != python and old_code != code:
+                message = f"it is unknown whether {node.name} has changed: its functions ran on Python 3.{old_python}, and cannot be compared on 3.{python}"
+                hint = rebuild_hint(inventory.app, "ignore this if you have not changed them")
+                yield ChangeFinding(node.name, message, hint=hint)
+    for node, topic in _new_on_consumed_topics(topology, inventory):
+        message = (
+            f"{node.name} is new, and lacks the records of {topic} that the app has already read"
+        )
+        yield needs_recompute(node.name, message, cheaper=_BACKFILL if node.folds else "")
+    yield from _late_sinks(topology, inventory, migrated)
+
+
+def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
+    """Whether the store has a changelog, and the last commits of its inputs were made without it."""
+    if is_backfilled(node) or node.name in inventory.tables:
+        return False
+    topics = source_topics(node)
+    last = [one for (topic, _), one in inventory.positions.items() if topic in topics]
+    has_changelog = topology.changelog_of(node) in inventory.partition_counts
+    return has_changelog and _ran_without(node, last, inventory)
+
+
+def _ran_without(node: StoreNode, commits: Iterable[TaskPosition], inventory: Inventory) -> bool:
+    """Whether all these commits are known to be those of code that lacks the store."""
+    lacking = [one.id for one in inventory.definitions if node.name not in one.stores]
+    return {one.definition in lacking for one in commits} == {True}
+
+
+def _late_outputs(
+    topology: Topology, inventory: Inventory, changes: Collection[Change]
+) -> Iterator[ChangeFinding]:
+    """The new output topics of tables. `_late_sinks` has those of sinks."""
+    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    for _, node in topology.tables():
+        new = {one.detail for one in changes if (one.store, one.kind) == (node.name, "output")}
+        topics = set(output_topics(node))
+        if "" in new:
+            new = topics - inventory.partition_counts.keys() or topics
+        if late := sorted(new - of_sinks - node.backfilled_outputs):
+            message = f"{node.name} has a new output, which lacks the table's existing rows until they change: {', '.join(late)}"
+            yield ChangeFinding(node.name, message, hint=_BACKFILL)
+
+
+def _late_sinks(
+    topology: Topology, inventory: Inventory, migrated: Collection[str]
+) -> Iterator[ChangeFinding]:
+    """The new sinks of steps and tables, in an app that has already processed records."""
+    written_whole = {
+        node
+        for _, node in topology.tables()
+        if topology.changelog_of(node) not in inventory.partition_counts
+        or (node.name in migrated and output_topics(node))
+    }
+    for sink in topology.connectors if inventory.positions else ():
+        if (
+            sink.kind == "sink"
+            and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
+            and sink.table not in written_whole
+            and sink.node is not None
+            and not backfills(sink.node)
+            and sink.topic.name not in inventory.partition_counts
+        ):
+            lacking = (
+                "the rows that its table has already, until they change"
+                if sink.is_table
+                else "the earlier results"
+            )
+            yield ChangeFinding(
+                sink.name,
+                f"sink {sink.name} is new, and lacks {lacking}",
+                hint=_BACKFILL + (", or resync it afterwards" if sink.is_table else ""),
+                command=f"flowlog sink resync APP {sink.name}" if sink.is_table else "",
+            )
+
+
+def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
+    """See `steps_moved_ahead`; the most in any partition."""
+    found: dict[str, int] = {}
+    partitions = {partition for _, partition in inventory.positions}
+    for sub_topology, partition in product(topology.sub_topologies, partitions):
+        positions = {
+            topic: position
+            for topic in sub_topology.topics
+            if (position := inventory.positions.get((topic, partition)))
+        }
+        for name, ahead_ms in steps_moved_ahead(sub_topology, positions).items():
+            found[name] = max(ahead_ms, found.get(name, 0))
+    return found
+
+
+def _new_on_consumed_topics(
+    topology: Topology, inventory: Inventory
+) -> Iterator[tuple[StoreNode, str]]:
+    """The new stores, each with an input that it will not read from the start."""
+    consumed = {topic for topic, _ in inventory.positions}
+    for _, node in topology.stores():
+        is_new = (
+            node.name not in inventory.tables
+            and topology.changelog_of(node) not in inventory.partition_counts
+        )
+        topics = source_topics(node)
+        topics += [topic for name in topics for topic in topology.topics_matching(name)]
+        if is_new and not is_backfilled(node) and (old := consumed.intersection(topics)):
+            yield node, min(old)
+
+
+def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
+    """The repartition topics whose step was removed from the app, and is now back."""
+    consumed = {topic for topic, _ in inventory.positions}
+    for sub_topology in topology.sub_topologies:
+        sources = {source.topic.name for source in sub_topology.sources}
+        if sources & consumed:
+            written = {one.topic.name for one in sub_topology.writes}
+            yield from sorted((written & consumed) - set(inventory.topics_of_commits(sources)))
+
+
+def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    for topic, owner in sorted(inventory.taken_topics.items())[:1]:
+        yield ChangeFinding(
+            "",
+            f"{topology.app} needs the topic {topic}, which belongs to the app {owner}",
+            code="NAME_TAKEN",
+            hint="internal topics are named after app and step: rename the step with name=",
+            error_class=TopologyError,
+        )
+    own = {node.name for _, node in topology.stores()}
+    renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
+    if renamed is not None:
+        yield ChangeFinding.of(renamed)
+    yield from map(ChangeFinding.of, _deleted(topology, inventory))
+    yield from _added(topology, inventory)
+    yield from _returned(topology, inventory)
+    yield from _absent_from_erasure(topology, inventory)
+    yield from _not_backfilled(topology, inventory)
+    yield from map(ChangeFinding.of, _backfills_without_end(topology, inventory))
+    yield from map(ChangeFinding.of, late_histories(topology, inventory))
+    yield from _changed(topology, inventory)
+    counts = inventory.partition_counts
+    if all(topic.name in counts for topic in topology.external_topics):
+        read = {topic for topic, _ in inventory.positions}
+        try:
+            check_partition_counts(topology, counts, counts.keys() - read if read else ())
+        except TopologyError as error:
+            # A table that was removed during a repartitioning cannot be moved afterwards.
+            was_left_behind = topology.placement.number and any(
+                _has_missed_records(topology, inventory, node) for _, node in topology.stores()
+            )
+            if was_left_behind or error.try_command == rebuild_command():
+                yield replace(ChangeFinding.of(error), hint=UNDO, recomputes=True)
+            else:
+                yield ChangeFinding.of(error)
+
+
+def check_partition_counts(
+    topology: Topology, counts: Mapping[str, int], unread: Collection[str] = ()
+) -> dict[str, int]:
+    """How many partitions the internal topics have, or have to have.
+
+    Args:
+        counts: partition counts of the existing topics.
+        unread: the inputs that are new to the app, and so have not changed.
+
+    Raises:
+        TopologyError: a source's partition count changed after the app ran, or see
+            `internal_partition_counts`.
+    """
+    for sub_topology, node in topology.stores():
+        own = counts.get(topology.changelog_of(node), 0)
+        inputs = [source.topic.name for source in sub_topology.sources if not source.is_repartition]
+        for name in inputs if own and not node.is_clock else ():
+            if counts.get(name, own) != own and name not in unread:
+                raise TopologyError(
+                    f"the partition count of {name} is {counts[name]}, but the state of {node.name} has {own}:"
+                    " its records would not find their keys' state",
+                    code="PARTITIONS_CHANGED",
+                    hint="stop the workers, and move the state; APP is the app's code",
+                    try_command=f"flowlog app repartition APP {-(-counts[name] // own) * own}",
+                )
+    wanted = internal_partition_counts(topology, counts)
+    for name, count in wanted.items():
+        if counts.get(name, count) != count:
+            raise TopologyError(
+                f"{name} has {counts[name]} partitions, but the app needs {count}",
+                code="PARTITIONS_CHANGED",
+                hint=rebuild_hint(topology.app, UNDO),
+                try_command=rebuild_command(),
+            )
+    return wanted
+
+
+def _renamed(
+    topology: Topology, own: Collection[str], known: Collection[str], topics: Collection[str]
+) -> StateError | None:
+    """Detect a rename: a table is new while a removed table's changelog still exists."""
+    new = [name for name in sorted(own) if changelog_topic(topology.app, name) not in topics]
+    new = [
+        name for name in new if name not in topology.source_topics()
+    ]  # These have no other name.
+    left = [
+        name
+        for name in sorted(known)
+        if name not in own and changelog_topic(topology.app, name) in topics
+    ]
+    if not new or not left:
+        return None
+    keep = next(n.rename_advice for _, n in topology.stores() if n.name == new[0]).format(left[0])
+    return StateError(
+        f"table {new[0]} is new and the state of table {left[0]} would be left behind",
+        code="STORE_RENAMED",
+        hint=f"{keep} keeps it; to discard it, delete its changelog",
+        try_command=f"flowlog topics delete {changelog_topic(topology.app, left[0])}",
+    )
+
+
+def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Topics that the last commits name, that the app needs, and that are gone or were created anew."""
+    for sub_topology in topology.sub_topologies:
+        sources = {source.topic.name for source in sub_topology.sources}
+        needed = {
+            topology.changelog_of(node): f"the state of table {node.name}"
+            for node in sub_topology.stores
+        }
+        needed |= {written.topic.name: "the records in flight" for written in sub_topology.writes}
+        for name in inventory.topics_of_commits(sources):
+            is_gone = name not in inventory.partition_counts
+            if name in needed and (is_gone or inventory.is_same_topic(name) is False):
+                yield StateError(
+                    f"topic {name} was deleted, and with it {needed[name]}",
+                    code="TOPIC_DELETED",
+                    hint="recompute the app's tables",
+                    try_command=f"flowlog app reset {topology.app}",
+                )
+
+
+def _added(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """Errors for new tables that are derived from old ones: they would only see later changes."""
+    if inventory.has_first_format:
+        return  # Its commits name too few tables; this is checked after the upgrade.
+    known = inventory.tables
+    for _, node in topology.stores():
+        if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
+            continue
+        old = [table.name for table in node.derived_from if table.name in known]
+        if old and not node.backfill:
+            can_backfill = node.follows_rows or node.parents[0].carries_rows
+            add = "add it with backfill=True" if can_backfill and node.window is None else ""
+            message = f"{node.name} is new, and would lack the rows that table {old[0]} already has"
+            yield needs_recompute(node.name, message, code="TABLE_ADDED", cheaper=add)
+    for node, topic in _new_on_consumed_topics(topology, inventory):
+        if error := node.refusal_as_new(topic):
+            yield needs_recompute(node.name, str(error), error.code)
+
+
+def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """Errors for derived tables that were removed for a while: they have missed changes of rows."""
+    for _, node in topology.stores():
+        if node.backfill or topology.changelog_of(node) not in inventory.partition_counts:
+            continue
+        for table in node.derived_from:
+            if _ran_without(
+                node, last_positions(inventory.positions, table.name).values(), inventory
+            ):
+                message = f"the app has run without {node.name}, so its stored rows no longer match table {table.name}"
+                yield needs_recompute(
+                    node.name, message, code="TABLE_ADDED", cheaper=_refill_hint(node)
+                )
+                break
+
+
+def _absent_from_erasure(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """For removed tables that old commits still name. `StateCheck` finds the others."""
+    commits = inventory.positions.values()
+    number = max((one.erasure.number for one in commits), default=0)
+    later = [one for one in commits if one.erasure.number == number]
+    for _, node in topology.stores() if number else ():
+        if node.name in inventory.tables and _ran_without(node, later, inventory):
+            error = missed_erasure(topology.app, node.name, topology.changelog_of(node))
+            yield needs_recompute(node.name, str(error), error.code)
+
+
+def _refill_hint(node: StoreNode) -> str:
+    """How a derived table starts afresh from its parent's rows, which needs no input."""
+    if node.window is not None or not (node.follows_rows or node.tables_of_rows):
+        return UNDO
+    grouping = "" if node.follows_rows else ", rename its group_by too"
+    return (
+        f"{UNDO}; or give it a new name= and backfill=True{grouping}, and delete its old changelog"
+    )
+
+
+def _cannot_backfill(name: str, reason: str, cheaper: str = "") -> ChangeFinding:
+    error = cannot_backfill(name, reason)
+    return needs_recompute(name, str(error), error.code, cheaper)
+
+
+def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """Errors for backfills through a repartition topic that has had records before."""
+    used = {topic for (topic, _), position in inventory.positions.items() if position.offset > 0}
+    resumed = set(resumed_topics(topology, inventory))
+    for sub_topology in topology.sub_topologies:
+        for source in sub_topology.sources:
+            topic = source.topic.name
+            if source.route is not None:
+                yield from _not_backfilled_in_order(sub_topology, source, inventory)
+            if not source.is_repartition or source.route or topic not in used:
+                continue
+            for name in sorted(targets_of(sub_topology, source)):
+                if name not in inventory.tables:
+                    yield _cannot_backfill(name, f"other tables have read {topic} before")
+                elif topic in resumed:
+                    afresh = (
+                        f"stop the app and delete {topic} and {changelog_topic(topology.app, name)}"
+                    )
+                    yield _cannot_backfill(name, "it has rows of an earlier run", afresh)
+
+
+def _not_backfilled_in_order(
+    sub_topology: SubTopology, source: Source, inventory: Inventory
+) -> Iterator[ChangeFinding]:
+    """A routed input is backfilled one partition after the other, from the lowest.
+
+    That is the order of a key's records if the input has only grown to multiples, but not that of time.
+    """
+    topic, counts = source.node.topic.name, inventory.partition_counts
+    positions = [one for part, one in inventory.positions.items() if part[0] == source.topic.name]
+    if not any(len(one.routed.get(source.topic.name, ())) > 1 for one in positions):
+        return
+    fewer, more = sorted((counts.get(topic, 1), counts.get(source.topic.name, 1)))
+    for name, node in sorted(targets_of(sub_topology, source).items()):
+        steps = in_order([node])
+        needs_order = any(one.needs_order for one in steps) and (more % fewer or not node.has_store)
+        is_new = not any(name in one.stores or name in one.sent for one in positions)
+        if is_new and (needs_order or any(one.depends_on_time for one in steps)):
+            yield _cannot_backfill(
+                node.name, f"it would not get the partitions of {topic} in order"
+            )
+
+
+def _backfills_without_end(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Errors for new backfills on offsets that a tool has set. Only a commit says which tables are new."""
+    for node, topic in _backfills_on_foreign_offsets(topology, inventory):
+        if topology.changelog_of(node) not in inventory.partition_counts:
+            yield StateError(
+                f"{node.name} cannot be backfilled: another program has set the offsets of {topic}",
+                code="CANNOT_BACKFILL",
+                hint="run the app once without this table, which commits its offsets; then add it",
+            )
+
+
+def _backfills_on_foreign_offsets(
+    topology: Topology, inventory: Inventory
+) -> Iterator[tuple[StoreNode, str]]:
+    moved = {part.topic for part, offset in inventory.foreign_offsets.items() if offset > 0}
+    for _, node in topology.stores():
+        if backfills(node) and (topics := moved.intersection(source_topics(node))):
+            yield node, min(topics)
+
+
+def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """Errors for stored state that does not fit the app's definition, or may not."""
+    app, before, now = topology.app, inventory.definition, define(topology, inventory.topic_ids)
+    stored = {
+        node.name: node
+        for _, node in topology.stores()
+        if topology.changelog_of(node) in inventory.partition_counts
+    }
+    changes = [one for one in compare(before, now) if one.store in stored]
+    yield from map(ChangeFinding.of, event_problems(topology, before))
+    for name, detail in ((one.store, one.detail) for one in changes if one.kind == "form"):
+        error = state_type_changed(app, name, detail)
+        if detail == MIGRATED_AWAY:
+            yield ChangeFinding.of(error, name)
+        else:
+            cheaper = migrate_hint(name, detail, can_migrate=stored[name].can_migrate)
+            yield needs_recompute(name, str(error), error.code, cheaper)
+    yield from row_problems(topology, inventory, now)
+    migrated = migrated_tables(topology, before, now)
+    for change in changes:
+        name, detail = change.store, change.detail
+        start = f"{name} has changed, but its state was computed with"
+        if change.kind == "wiring":
+            yield needs_recompute(name, f"{start} {detail}", code="STEP_CHANGED", cheaper=UNDO)
+        elif (
+            change.kind == "row function"
+            and name not in inventory.unaffected_groups
+            and (detail in (KEY_FUNCTION, KEY_FIELD) or name not in migrated)
+        ):
+            cheaper = _refill_hint(stored[name])
+            yield needs_recompute(
+                name, f"{start} another {detail}", code="STEP_CHANGED", cheaper=cheaper
+            )
+    lost = inventory.lost_definitions
+    if unknown := [name for name in stored.keys() & lost if not now.fits_state_of(lost[name])]:
+        yield ChangeFinding(
+            min(unknown),
+            f"{app} has changed, and {definition_topic(app)} lacks the definition that table"
+            f" {min(unknown)} was computed with: it is unknown whether its state still fits",
+            code="DEFINITION_LOST",
+            hint="start the previous code once, which writes its definition again. If that code is"
+            f" gone, recompute all tables: flowlog app reset {app}",
+        )

@@ -1,0 +1,184 @@
+"""What new code does with stored rows, and whether it can read the app's history. All of it is pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from flowlog.streams.control.resources.findings import ChangeFinding, needs_recompute
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import TopicPart
+from flowlog.streams.refusals import unfinished_walk, unknown_migration
+from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_walk
+from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
+from flowlog.streams.topology.definition import Definition, define
+from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.nodes.decider import ERASABLE
+from flowlog.streams.topology.row_paths import (
+    backfilled_steps,
+    following_tables,
+    has_walks,
+    migrations_id,
+    stores_behind,
+)
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.type_forms import misread_fields, removed_classes
+
+
+def migrated_tables(topology: Topology, before: Definition, now: Definition) -> set[str]:
+    """The stores that are migrated, and those that follow them."""
+    due = due_migrations(before, now)
+    tables = [node for _, node in topology.stores() if node.name in due]
+    return {*due, *(one.name for table in tables for one in following_tables(table))}
+
+
+def has_other_code(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
+    """Whether a task was last committed by code that lacks the app's migrations."""
+    wanted, topics = migrations_id(topology), topology.source_topics()
+    found = (one.migrations for (topic, _), one in positions.items() if topic in topics)
+    return bool(wanted) and any(one != wanted for one in found)
+
+
+def is_migrating(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
+    """Whether a store may hold rows of an earlier type."""
+    topics = topology.source_topics() if migrations_id(topology) else ()
+    is_walking = any(one.walks for (topic, _), one in positions.items() if topic in topics)
+    return is_walking or has_other_code(topology, positions)
+
+
+def unfinished_walks(
+    topology: Topology,
+    positions: Mapping[TopicPart, TaskPosition],
+    definitions: Iterable[Definition],
+) -> Iterator[RowWalk]:
+    """Those that tasks have begun, and those that they will begin with this code."""
+    now, by_id = define(topology, {}), {one.id: one for one in definitions}
+    for sub_topology in filter(has_walks, topology.sub_topologies):
+        for last in (one for part, one in positions.items() if part[0] in sub_topology.topics):
+            yield from last.walks
+            before, _ = last_definition([last], by_id.get)
+            if before.stores:
+                yield from due_walks(sub_topology, before, now, last)
+
+
+# Refusals
+
+
+def row_problems(
+    topology: Topology, inventory: Inventory, now: Definition
+) -> Iterator[ChangeFinding]:
+    """The errors for migrations, and for backfills from tables, that would not be right."""
+    before, topics = inventory.definition, topology.source_topics()
+    due = due_migrations(before, now)
+    for last in (one for part, one in inventory.positions.items() if part[0] in topics):
+        is_overtaken = bool(due) and last.migrations != migrations_id(topology)
+        for walk in last.walks:
+            if is_overtaken or resumed_walk(walk, before, now) is None:
+                yield ChangeFinding.of(unfinished_walk(walk.table), walk.table)
+    moved = {part.topic for part in inventory.foreign_offsets}
+    for sub_topology, node in topology.stores():
+        has_no_commit = node.name not in inventory.tables or moved.issuperset(sub_topology.topics)
+        if node.name in due and has_no_commit:
+            yield ChangeFinding.of(unknown_migration(node.name), node.name)
+        elif node.name in due and not node.emits_results:
+            yield from _holders_of_old_rows(topology, node, before, now)
+        for step in backfilled_steps(node) if has_no_commit and node.name in before.stores else ():
+            if new := [one.name for one in stores_behind(step) if one.name not in before.stores]:
+                yield ChangeFinding(
+                    new[0],
+                    f"{new[0]} cannot be backfilled: the app's commits are lost",
+                    code="CANNOT_BACKFILL",
+                    hint="run the app once without this table, which commits its offsets; then add it",
+                )
+
+
+def _holders_of_old_rows(
+    topology: Topology, table: StoreNode, before: Definition, now: Definition
+) -> Iterator[ChangeFinding]:
+    """Errors for the steps that keep rows of the old type, or have them in a repartition topic."""
+
+    def refusal(reason: str, hint: str = "") -> ChangeFinding:
+        message = f"{table.name} cannot be migrated: {reason}"
+        return needs_recompute(table.name, message, code="CANNOT_MIGRATE", cheaper=hint)
+
+    histories = {node.served_step for _, node in topology.stores() if node.keeps_earlier_rows}
+    for node in table, *following_tables(table):
+        old, new = before.stores.get(node.name), now.stores[node.name]
+        if old is None or not node.is_table or old.type_id == new.type_id:
+            continue
+        if node.schedule is not None and node.schedule.name in before.stores:
+            yield refusal(f"emit=fl.every() of {node.name} holds back rows of the old type")
+        if node in histories:
+            yield refusal(f"a join keeps earlier rows of {node.name}")
+        for step in node.children:
+            known = [one.name for one in stores_behind(step) if one.name in before.stores]
+            if step.carries_rows and known:
+                yield refusal(
+                    f"{known[0]} was computed from the old rows of {node.name}, and could not retract them",
+                    "give that table or join, and its group_by, a new name= and backfill=True",
+                )
+            elif not stores_behind(step) and (holder := next(_value_holders(step), None)):
+                yield refusal(f"{holder.name} may hold rows of {node.name} that have the old type")
+
+
+def _value_holders(step: Node) -> Iterator[Node]:
+    if step.keeps_values:
+        if step.changes_key or step.is_side:
+            yield step
+        for child in step.children:
+            yield from _value_holders(child)
+
+
+# History
+
+
+def event_problems(topology: Topology, before: Definition) -> Iterator[StateError]:
+    """Errors for stored events that would be misread. Neither a rebuild nor a reset would help."""
+    stores = define(topology, {}).stores if topology.aggregate_topics() else {}
+    for name, new in stores.items():
+        old = before.stores.get(name, new)
+        if ERASABLE in old.wiring and ERASABLE not in new.wiring:
+            yield StateError(
+                f"aggregate {name} has encrypted events, which it cannot read without {ERASABLE}",
+                code="STEP_CHANGED",
+                hint=f"add {ERASABLE} to this code too",
+            )
+        for reason in misread_fields(old.events, new.events) if old.events and new.events else ():
+            yield StateError(
+                f"aggregate {name} would misread its stored events: {reason}",
+                code="EVENT_TYPE_CHANGED",
+                hint="keep the old class as it was, give the new class another name, and convert"
+                f" with @{name.replace('-', '_')}.upcast",
+            )
+
+
+def removed_events(before: Definition, now: Definition) -> Iterator[ChangeFinding]:
+    """Warnings for event classes that are gone. States stay right, and none may have been stored."""
+    for name, new in now.stores.items():
+        old = before.stores.get(name, new)
+        for tag in removed_classes(old.events, new.events) if old.events and new.events else ():
+            yield ChangeFinding(
+                name,
+                f"aggregate {name} no longer has the event class {tag}: its history, a rebuild and a"
+                " reset fail at each stored event of that class",
+                hint=f"keep the class {tag}, and convert it with @{name.replace('-', '_')}.upcast",
+            )
+
+
+def unreadable_history(topology: Topology, definitions: Iterable[Definition]) -> dict[str, str]:
+    """By input topic, why records that the app's earlier types describe would fail or be misread.
+
+    Only the types are compared. The topic may no longer hold such records, and they may have fields
+    that the app did not declare.
+
+    Args:
+        definitions: all that the app has run with, as in `Inventory.definitions`.
+    """
+    now, found = define(topology, {}), dict[str, str]()
+    for before in definitions:
+        for topic in before.inputs.keys() & now.inputs.keys():
+            old, new = before.inputs[topic], now.inputs[topic]
+            gone = (f"class {tag} was removed" for tag in removed_classes(old, new))
+            if reason := next(misread_fields(old, new), "") or next(gone, ""):
+                found[topic] = reason
+    return found

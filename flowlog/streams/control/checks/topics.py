@@ -1,0 +1,186 @@
+"""Creates the topics that an app needs, and checks existing ones."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from flowlog.base.logs import RARELY
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
+from flowlog.streams.control.creating import (
+    ESSENTIAL,
+    create,
+    on_new_topic,
+    warn_of_single_replicas,
+)
+from flowlog.streams.control.segment_sizes import fit_segment_sizes
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.names import ROUTED_SUFFIX
+from flowlog.streams.topology.topology import InternalTopic, Topology
+
+from .start_checks import check_partition_counts
+
+log: Final = logging.getLogger("flowlog.streams.topics")
+
+_DOWN_MS: Final = str(7 * 86_400_000)
+"""An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
+_TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": _DOWN_MS}
+
+
+def prepare_topics(
+    admin: Admin, topology: Topology, *, partitions: int | None = None
+) -> dict[str, int]:
+    """Create missing topics; return the partition counts of all of the app's topics.
+
+    Args:
+        partitions: the count for topics that specify none; the broker's default if None.
+
+    Raises:
+        TopologyError: topics that exist with counts or settings that do not fit.
+        ClientError: the cluster refuses.
+    """
+    existing = admin.partition_counts()
+    tables = topology.table_topics() | {table.topic.name for table in topology.global_tables}
+    streams = set(topology.source_topics()) - topology.table_topics()
+    joined = topology.joined_table_topics()
+    for topic in topology.external_topics:
+        if topic.name not in existing:
+            is_table = topic.name in tables - streams
+            config = _TABLE_CONFIG if is_table else {}
+            if is_table and topic.name in joined:
+                config = {**config, "min.compaction.lag.ms": _DOWN_MS}
+            count = (
+                topic.partitions
+                or _joined_count(topology, topic.name, existing)
+                or partitions
+                or -1
+            )
+            create(admin, topic.name, count, {**config, **topic.config}, declared=topic.config)
+    for name in sorted(topology.dead_letter_topics):
+        if name not in existing:
+            create(admin, name, partitions or -1, {})
+    names = [topic.name for topic in topology.external_topics]
+    existing = wait_for_partitions(admin, dict.fromkeys(names, 1))
+    for name in tables:
+        _warn_of_retention(admin, name)
+    for topic in topology.external_topics:
+        if topic.name in topology.irreplaceable_topics():
+            _check_settings(admin, topic.name, topic.config)
+        _warn_of_other_settings(admin, topic.name, topic.config)
+    wanted = check_partition_counts(topology, existing)
+    for internal in topology.internal_topics:
+        count = wanted[internal.name]
+        if internal.name not in existing:
+            create(admin, internal.name, count, internal_config(admin, internal))
+        else:
+            _check_settings(admin, internal.name, internal.config)
+    counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
+    _warn_of_ignored_count(topology, counts, partitions)
+    fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
+    warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
+    return counts | topology.matched_counts()
+
+
+def internal_config(admin: Admin, topic: InternalTopic) -> Mapping[str, str]:
+    """The settings for a new internal topic. A routed topic must take every record of its input."""
+    is_routed = topic.name.endswith(ROUTED_SUFFIX)
+    if is_routed and (size := admin.topic_settings(topic.like[0]).get("max.message.bytes")):
+        return {**topic.config, "max.message.bytes": str(min(int(size) + 1024, 2**31 - 1))}
+    return topic.config
+
+
+def _warn_of_ignored_count(
+    topology: Topology, counts: Mapping[str, int], default: int | None
+) -> None:
+    """Somebody who raises `partitions=` expects more tasks."""
+    asked = {one.name: one.partitions or default or 0 for one in topology.external_topics}
+    for one in topology.internal_topics:
+        if not one.partitions:
+            asked[one.name] = max(asked.get(name, 0) for name in one.like)
+    for name in topology.source_topics():
+        wanted, count = asked.get(name, 0), counts.get(name, 0)
+        if wanted > max(count, topology.placement.partitions):
+            command = f"flowlog topics partitions {name} {wanted}"
+            if topology.internal_topics:
+                command = f"flowlog app repartition APP {-(-wanted // count) * count}"
+            log.warning(
+                "partitions=%d applies only when the app creates a topic, and %s exists with %d. To"
+                " run more tasks: %s",
+                wanted,
+                name,
+                count,
+                command,
+            )
+            return
+
+
+def _joined_count(topology: Topology, topic: str, existing: Mapping[str, int]) -> int | None:
+    """The partition count of an existing topic that this one is joined or folded with."""
+    together = (name for names in topology.topic_sets() if topic in names for name in sorted(names))
+    return next((existing[name] for name in together if name in existing), None)
+
+
+def _check_settings(admin: Admin, topic: str, config: Mapping[str, str]) -> None:
+    """Raises TopologyError if somebody else has given it settings that lose or change records."""
+    settings = admin.topic_settings(topic)
+    if not settings:
+        log.warning(
+            "the cluster does not show the settings of %s (DescribeConfigs), so they are not checked",
+            topic,
+            extra=RARELY,
+        )
+    wrong = {
+        name: config[name]
+        for name in ESSENTIAL
+        if name in config and settings.get(name, config[name]) != config[name]
+    }
+    if wrong:
+        options = " ".join(f"-s {name}={value}" for name, value in wrong.items())
+        raise TopologyError(
+            f"{topic} has {', '.join(f'{name}={settings[name]}' for name in wrong)}, so its"
+            " records would be lost or changed",
+            code="TOPIC_MISCONFIGURED",
+            try_command=f"flowlog topics alter {topic} {options}{admin.settings.option}",
+        )
+
+
+def _warn_of_retention(admin: Admin, topic: str) -> None:
+    settings = admin.topic_settings(topic)
+    kept_ms = settings.get("retention.ms", "-1")
+    if "delete" in settings.get("cleanup.policy", "") and kept_ms != "-1":
+        log.warning(
+            "table %s would lack rows older than retention.ms=%s after a reset; to keep the newest of each key: "
+            "flowlog topics alter %s -s cleanup.policy=compact%s",
+            topic,
+            kept_ms,
+            topic,
+            admin.settings.option,
+        )
+
+
+def _warn_of_other_settings(admin: Admin, topic: str, declared: Mapping[str, str]) -> None:
+    settings = admin.topic_settings(topic) if declared else {}
+    other = {key: value for key, value in declared.items() if settings.get(key, value) != value}
+    if other:
+        log.warning(
+            "%s has %s; config= applies only when the app creates a topic: flowlog topics alter %s %s%s",
+            topic,
+            ", ".join(f"{key}={settings[key]}" for key in other),
+            topic,
+            " ".join(f"-s {key}={value}" for key, value in other.items()),
+            admin.settings.option,
+        )
+
+
+def wait_for_partitions(admin: Admin, least: Mapping[str, int]) -> dict[str, int]:
+    """Partition counts once these topics are in the metadata, with at least so many partitions."""
+
+    def attempt() -> dict[str, int]:
+        counts = admin.partition_counts()
+        if missing := [name for name in least if counts.get(name, 0) < least[name]]:
+            raise ClientError(f"topic {missing[0]} does not appear", code=TOPIC_NOT_FOUND)
+        return counts
+
+    return on_new_topic(admin, attempt)

@@ -1,0 +1,1 @@
+"""`flowlog app forget`: erases a key, and lists where its bytes remain."""

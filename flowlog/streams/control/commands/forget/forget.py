@@ -1,0 +1,113 @@
+"""`flowlog app forget`: asks the workers to erase a key, and waits for them; see `stored.erasures`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from flowlog.streams.control.commands.driver import PlannedCommand
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.resources.inventory import Inventory, take_inventory
+from flowlog.streams.control.resources.letters import drop_erased_letters
+from flowlog.streams.control.waiting import Pause, Report, wait_for_workers
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.erasures import Erasure, ErasureProgress
+from flowlog.streams.stored.versions import role_of
+from flowlog.streams.topology.names import DEFINITION_SUFFIX, name_and_version
+from flowlog.streams.topology.nodes.decider import ERASABLE
+from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.topology import Topology
+
+from .forget_plan import ForgetPlan
+from .forget_remains import list_remains
+
+
+def prepare_forget(
+    admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report
+) -> PlannedCommand[ForgetPlan, int]:
+    """It returns, when all tasks have committed their deletes, how many letters it has dropped."""
+
+    def apply(plan: ForgetPlan) -> int:
+        request = _checked(admin, topology, plan.request)
+        log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
+        positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]
+        ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
+        request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
+        log.append(request)
+        dropped_count = drop_erased_letters(admin, topology, request, waits=False)
+        wait_for_workers(lambda: _waits_for(admin, topology, log, request), pause, report)
+        # Records may have failed before their tasks had read the request.
+        return dropped_count + drop_erased_letters(admin, topology, request, waits=True)
+
+    return PlannedCommand(survey_forget(admin, topology, plan), apply)
+
+
+def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetPlan:
+    """Check the plan against the cluster, and add where bytes remain. It changes nothing.
+
+    Raises:
+        StateError: CANNOT_FORGET, or the code is not the live version's.
+    """
+    request = _checked(admin, topology, plan.request)
+    inventory = take_inventory(admin, topology.app, as_placed(admin, topology))
+    for difference in _differences(topology, inventory, request):
+        raise StateError(
+            f"the workers of {topology.app} {difference}",
+            code="CANNOT_FORGET",
+            hint="use the code that the workers run, or deploy this code first",
+        )
+    remains = list_remains(
+        admin, topology, request, _inputs(admin, topology), inventory.unused_topics
+    )
+    return ForgetPlan(request, (*plan.steps, *remains))
+
+
+def _waits_for(admin: Admin, topology: Topology, log: ErasureLog, request: Erasure) -> str:
+    stored = (one for one in log.read().requests if one.number >= request.number)
+    own = next((one for one in stored if replace(one, number=request.number) == request), None)
+    if own is not None and own not in log.unfinished:
+        return ""
+    if not admin.members(topology.app):
+        return f"waiting for a worker of {topology.app}; the request is stored"
+    parts = admin.partitions(topology.source_topics())
+    goal = ErasureProgress((own or request).number)
+    left = partitions_behind(parts, admin.positions(topology.app), goal)
+    return f"erasing; partitions left: {len(left)}"
+
+
+def _checked(admin: Admin, topology: Topology, request: Erasure) -> Erasure:
+    """The request with the other versions that have state."""
+    name, version = name_and_version(topology.app)
+    versions = VersionLog(admin, name, refuses_hidden=True).refresh()
+    if versions.next:
+        raise StateError(
+            f"version {versions.next} of {name} is being built beside version {versions.live}",
+            code="CANNOT_FORGET",
+            hint="finish the rebuild first, or end it with flowlog app rebuild APP --abort",
+        )
+    role_of(name, version, versions)
+    logs = (one for one in admin.partition_counts() if one.endswith(DEFINITION_SUFFIX))
+    apps = {one.removesuffix(DEFINITION_SUFFIX) for one in logs} - {topology.app}
+    return replace(request, others=tuple(sorted(x for x in apps if name_and_version(x)[0] == name)))
+
+
+def _differences(topology: Topology, inventory: Inventory, request: Erasure) -> Iterator[str]:
+    """What would make the workers do something else than the plan says."""
+    sources, known = topology.source_topics(), {node.name for _, node in topology.stores()}
+    for (topic, _), position in inventory.positions.items():
+        if topic in sources and (unknown := set(position.stores) - known):
+            yield f"have the table {min(unknown)}, which this code lacks"
+    for name, store in inventory.definition.stores.items():
+        if name in request.secrets and ERASABLE not in store.wiring:
+            yield f"run {name} without {ERASABLE}"
+
+
+def _inputs(admin: Admin, topology: Topology) -> list[str]:
+    named = set(topology.source_topics()) - {one.name for one in topology.internal_topics}
+    existing = admin.partition_counts()
+    admin.refuse_hidden(named - existing.keys())
+    return sorted(one for one in existing if one in named or pattern_of(topology, one))

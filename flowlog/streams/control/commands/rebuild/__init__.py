@@ -1,0 +1,1 @@
+"""`flowlog app rebuild`, `promote`, `rollback` and `diff`: a version catches up beside the live one."""

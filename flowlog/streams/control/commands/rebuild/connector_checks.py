@@ -1,0 +1,82 @@
+"""Checks that a version's sources and sinks can take over from those of the live version."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flowlog.client.bounded import read_records
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.errors import FlowlogError
+from flowlog.streams.connectors.protocols import CheckedSource, ConnectorError
+from flowlog.streams.control.commands.connector_removal import refuse_removed
+from flowlog.streams.control.logs.connector_log import ConnectorLog
+from flowlog.streams.control.resources.connector_runs import hint_for, source_run
+from flowlog.streams.control.resources.sink_starts import run_of
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import switch_blocked
+from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_topic
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.topology import Topology
+
+
+def check_connectors(admin: Admin, topology: Topology) -> None:
+    """Open each sink for no partition, and ask each source that can tell. No record moves.
+
+    Raises:
+        StateError: SWITCH_BLOCKED, one of them cannot start.
+    """
+    log = ConnectorLog(admin, topology.app)
+    for one in topology.connectors:
+        try:
+            refuse_removed(log.read(), one)
+        except ConnectorError as error:
+            raise _cannot_start(one, error) from error
+        if isinstance(one, DeclaredSink):
+            found = admin.describe_topics([one.topic.name]).get(one.topic.name)
+            try:
+                with one.sink.open(run_of(one, found.topic_id if found else "", ())):
+                    pass
+            except Exception as error:
+                raise _cannot_start(one, error) from error
+        elif isinstance(one.source, CheckedSource):
+            run = source_run(admin, one)
+            try:
+                one.source.check_start(run)
+            except Exception as error:
+                raise _cannot_start(one, error) from error
+
+
+def _cannot_start(connector: DeclaredSink | DeclaredSource, error: Exception) -> StateError:
+    hint = hint_for(connector, error) if isinstance(error, FlowlogError) else ""
+    message = f"{connector.kind} {connector.name} cannot start with this code: {error}"
+    return switch_blocked(message, hint or "correct its settings, or what it connects to")
+
+
+def sinks_behind(admin: Admin, topology: Topology) -> Iterator[str]:
+    """The sinks with unwritten results that only the live version can write.
+
+    This version lacks the sink, or does not read these results as they were written.
+    """
+    app = name_and_version(topology.app)[0]
+    sinks = {one.group: one for one in topology.connectors if isinstance(one, DeclaredSink)}
+    for group in sorted(admin.group_names()):
+        if not (group.startswith(f"{app}.") and group.endswith("-sink")):
+            continue
+        name, sink = group.removeprefix(f"{app}.").removesuffix("-sink"), sinks.get(group)
+        if sink is None and not admin.members(group):
+            continue  # The live version lacks it too.
+        done = {Partition(one.topic, one.partition): one.offset for one in admin.commits(group)}
+        ends = admin.end_offsets(admin.partitions([sink_topic(app, name)]))
+        ranges = {part: OffsetRange(done.get(part, 0), end) for part, end in ends.items()}
+        if not all(sink and _fits(sink, one.key, one.value) for one in read_records(admin, ranges)):
+            yield name
+
+
+def _fits(sink: DeclaredSink, key: bytes | None, value: bytes | None) -> bool:
+    """Decoding alone would not do: a renamed field with a default loses its value in silence."""
+    parts = (sink.topic.key_serde_or_text, key), (sink.topic.value_serde, value)
+    try:
+        return all(raw is None or serde.encode(serde.decode(raw)) == raw for serde, raw in parts)
+    except Exception:  # A serde may raise anything on a value of another type.
+        return False

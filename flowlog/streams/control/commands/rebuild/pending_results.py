@@ -1,0 +1,77 @@
+"""Finds the timers and sessions that only one of two versions still has to emit.
+
+If only the live version has one, its result would never be written. If only the next version has
+one, the live version may have written its result already.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+
+from flowlog.streams.control.resources.changelog_pair import ChangelogPair
+from flowlog.streams.ports import Admin
+from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.serdes.windowed import session_serde
+from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.topology.names import changelog_topic
+from flowlog.streams.topology.replay import may_send
+from flowlog.streams.topology.topology import Stage, Topology
+from flowlog.streams.windows.kinds import SessionWindow
+
+
+class PendingResults:
+    """Compares the recomputed steps that both versions have."""
+
+    def __init__(self, admin: Admin, topology: Topology, live: str, kept: Collection[str]) -> None:
+        self._admin, self._app = admin, topology.app
+        self._pairs: list[tuple[str, Stage, ChangelogPair]] = []
+        topics = admin.partition_counts()
+        for sub in topology.sub_topologies:
+            for stage in sub.stages:
+                node, store = stage.node, stage.node.pending_store
+                has_results = bool(node.children or may_send(node)) and node.name not in kept
+                if store and has_results and changelog_topic(live, store) in topics:
+                    old, new = changelog_topic(live, store), changelog_topic(self._app, store)
+                    pair = ChangelogPair(admin, old, new, by_partition=node.window is not None)
+                    self._pairs.append((sub.topics[0], stage, pair))
+
+    def close(self) -> None:
+        for _, _, pair in self._pairs:
+            pair.close()
+
+    def read(self) -> None:
+        """Read ahead, so that little is left while the live version waits."""
+        for _, _, pair in self._pairs:
+            pair.read()
+
+    def differences(self) -> Iterator[str]:
+        """One sentence for each step that differs. Both versions must have stopped."""
+        self.read()
+        for topic, stage, pair in self._pairs:
+            lost, repeated = self._count(topic, stage, pair)
+            if lost or repeated:
+                kind = "timers" if stage.node.window is None else "open sessions"
+                yield (
+                    f"the {kind} of {stage.node.name} differ: {lost:,} would never give their"
+                    f" results, and {repeated:,} may give them twice"
+                )
+
+    def _count(self, topic: str, stage: Stage, pair: ChangelogPair) -> tuple[int, int]:
+        rows = (
+            one
+            for one in pair.differences()
+            if one.key != INPUTS_KEY and (one.old is None or one.new is None)
+        )
+        if not isinstance(window := stage.node.window, SessionWindow):
+            in_old = Counter(one.new is None for one in rows)
+            return in_old[True], in_old[False]
+        positions, decode = self._admin.positions(self._app), session_serde(BYTES).decode
+        # A session that is open in both with the same start is written once, wherever it ends.
+        surplus = Counter[tuple[bytes, int]]()
+        for one in rows:
+            session, position = decode(one.key), positions.get((topic, one.partition))
+            now_ms = position.stream_time_ms - (stage.delay_ms or 0) if position else -1
+            if (session.end or 0) + window.wait_ms >= now_ms:
+                surplus[session.key, session.start] += 1 if one.new is None else -1
+        return (+surplus).total(), (-surplus).total()

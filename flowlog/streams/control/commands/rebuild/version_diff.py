@@ -1,0 +1,181 @@
+"""What a rebuild has done so far, as plain data for commands and the console. Nothing changes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from flowlog.base.logs import shortened
+from flowlog.base.text_values import format_time
+from flowlog.client.bounded import stable_ranges
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.resources.changelog_pair import ChangelogPair
+from flowlog.streams.control.resources.changelog_reading import changelog_messages, row_messages
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.records import Windowed
+from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.stored.versions import FailedStep, HeldCut, Step, Versions
+from flowlog.streams.topology.names import application_id, changelog_topic
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topology import Topology
+
+SAMPLES: Final = 3
+_SAMPLE_CHARACTERS: Final = 500
+
+RowChange = Literal["added", "changed", "removed"]
+
+
+@dataclass(frozen=True, slots=True)
+class BuildProgress:
+    """`records_left`: offsets that the live version has passed and the next one has not."""
+
+    versions: Versions
+    step: Step | Literal["held"]
+    records_left: int
+    has_workers: bool
+
+
+@dataclass(frozen=True, slots=True)
+class DiffSample:
+    change: RowChange
+    key: str
+    old: str | None
+    new: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class TableDiff:
+    """`not_compared`: rows that were written after the cut, and whose history is compacted."""
+
+    table: str
+    added: int
+    changed: int
+    removed: int
+    not_compared: int
+    samples: tuple[DiffSample, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class VersionDiff:
+    """The recomputed tables of two versions at `at_ms`, when both had read exactly the same input."""
+
+    live: int
+    next: int
+    at_ms: int
+    tables: tuple[TableDiff, ...]
+    failures: tuple[FailedStep, ...]
+    pending: tuple[str, ...]
+
+
+def build_progress(admin: Admin, app: str) -> BuildProgress:
+    """`app`: the name without a version. The step is "" if no version is being built."""
+    versions = VersionLog(admin, app).refresh()
+    if not versions.next:
+        return BuildProgress(versions, "", 0, has_workers=False)
+    new = application_id(app, versions.next)
+    read = {(one.topic, one.partition): one.offset for one in admin.commits(new)}
+    left = sum(
+        max(0, one.offset - read.get((one.topic, one.partition), 0))
+        for one in admin.commits(application_id(app, versions.live))
+        if one.topic in versions.followed
+    )
+    return BuildProgress(
+        versions, "held" if versions.is_held else versions.step, left, bool(admin.members(new))
+    )
+
+
+def diff_versions(
+    admin: Admin,
+    app: str,
+    topology: Topology | None = None,
+    samples: int = SAMPLES,
+    on_record: Callable[[], None] = lambda: None,
+) -> VersionDiff:
+    """Compare a held version with the live one. Without its code, rows are shown as they are stored.
+
+    `on_record` may raise, to end a long comparison.
+
+    Raises:
+        StateError: VERSION_NOT_HELD.
+    """
+    versions = VersionLog(admin, app, refuses_hidden=True).refresh()
+    if (cut := versions.cut) is None:
+        raise StateError(
+            f"no version of {app} is held",
+            code="VERSION_NOT_HELD",
+            try_command="flowlog app rebuild APP --hold",
+        )
+    nodes = {node.name: node for _, node in topology.tables()} if topology else {}
+    tables = []
+    for name in cut.tables:
+        old, new = (
+            changelog_topic(application_id(app, n), name) for n in (versions.live, versions.next)
+        )
+        with closing(ChangelogPair(admin, old, new)) as pair:
+            pair.read({**_ends(cut, old), **_ends(cut, new)}, on_record)
+            unknown = sum(pair.forget_unread(_overwritten(admin, cut, x), x) for x in (old, new))
+            tables.append(_compare(name, pair, nodes.get(name), unknown, samples))
+    return VersionDiff(
+        versions.live, versions.next, cut.at_ms, tuple(tables), cut.failures, cut.pending
+    )
+
+
+def _ends(cut: HeldCut, topic: str) -> Mapping[Partition, int]:
+    return {Partition(topic, n): end for n, end in enumerate(cut.ends.get(topic, ()))}
+
+
+def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes]:
+    """The keys that compaction may have removed before the cut, because they came again after it.
+
+    Each commit writes `INPUTS_KEY`. While one is left before the cut, compaction has not passed it.
+    """
+    for part, end in _ends(cut, topic).items():
+        before = changelog_messages(admin, {part: OffsetRange(0, end)})
+        if end and all(one.key() != INPUTS_KEY for one in before):
+            later = {part: OffsetRange(end, stable_ranges(admin, [part])[part].end)}
+            yield from (one.key() for one in row_messages(admin, later))
+
+
+def _compare(
+    name: str, pair: ChangelogPair, node: StoreNode | None, unknown: int, most: int
+) -> TableDiff:
+    counts, samples = Counter[RowChange](), list[DiffSample]()
+    prefix = node.stored_key(b"") if node else b""
+    for row in pair.differences():
+        old, new = _result(node, row.old), _result(node, row.new)
+        if old == new or row.key == INPUTS_KEY or not row.key.startswith(prefix):
+            continue
+        change: RowChange = "added" if old is None else "removed" if new is None else "changed"
+        counts[change] += 1
+        if counts[change] <= most:
+            key = _key_text(node, row.key.removeprefix(prefix))
+            samples.append(DiffSample(change, key, _text(old), _text(new)))
+    return TableDiff(
+        name, counts["added"], counts["changed"], counts["removed"], unknown, tuple(samples)
+    )
+
+
+def _result(node: StoreNode | None, state: bytes | None) -> bytes | None:
+    if node is not None and state is not None:
+        with suppress(Exception):  # The live version may store another type.
+            return node.result_of(state)
+    return state
+
+
+def _key_text(node: StoreNode | None, key: bytes) -> str:
+    if node is not None and node.window is not None and node.key_serde is not None:
+        with suppress(Exception):  # The live version may have other keys.
+            if isinstance(found := node.key_serde.decode(key), Windowed):
+                return f"{found.key} from {format_time(found.start)}"
+    return _text(key) or ""
+
+
+def _text(data: bytes | None) -> str | None:
+    if data is None:
+        return None
+    return shortened(data.decode(errors="backslashreplace"), _SAMPLE_CHARACTERS)

@@ -1,0 +1,1 @@
+"""`flowlog app repartition`: moves an app's rows and commits to more partitions."""

@@ -1,0 +1,291 @@
+"""Repairs a sink: writes its target anew, or lets it go on after a gap.
+
+The command moves the target's positions to a new generation, and the workers write the rows. A worker
+that is writing meanwhile finds another position in the target, and starts again from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.connectors.postponing import PostponingWriter
+from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkRow, SinkWriter
+from flowlog.streams.connectors.referenced import tables_referring_to
+from flowlog.streams.control.checks.returned_sinks import lacks_output
+from flowlog.streams.control.commands.forget.forget_plan import is_affected
+from flowlog.streams.control.creating import ids_of
+from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
+from flowlog.streams.control.logs.connector_log import ConnectorLog, SinkMoved, SinkReplay
+from flowlog.streams.control.logs.erasure_log import ErasureLog
+from flowlog.streams.control.logs.resync import request_resyncs, wait_for_resyncs
+from flowlog.streams.control.resources.connector_runs import outside_errors
+from flowlog.streams.control.resources.sink_starts import (
+    SinkPartition,
+    read_sink_commits,
+    run_of,
+    start_of,
+    survey_sink,
+)
+from flowlog.streams.control.waiting import Patience, Report, wait_for_workers
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.resyncs import Resync
+from flowlog.streams.stored.sink_positions import GENERATION_SIZE, position_of
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.row_paths import output_topics
+
+from .driver import PlannedCommand
+
+
+@dataclass(frozen=True, slots=True)
+class SinkRepairFacts:
+    """What a resync is planned from.
+
+    app: the application id of the live version.
+    can_empty: the sink can delete the target's rows, and no other sink has written any.
+    erased_ends: the topic's end offsets after each erasure in the sink's table.
+    referring: the tables that have foreign keys to the target.
+    was_absent: the code that the workers ran last does not have this table's sink.
+    """
+
+    sink: DeclaredSink
+    app: str
+    topic_id: str
+    partitions: Sequence[SinkPartition]
+    is_compacted: bool
+    can_empty: bool
+    has_workers: bool
+    erased_ends: Sequence[Mapping[int, int]] = ()
+    referring: Sequence[str] = ()
+    was_absent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SinkRepair:
+    """What a resync does.
+
+    empties: it deletes all rows of the target.
+    table: the table whose rows are written again; "" for a stream.
+    gaps: what may stay wrong in the target.
+    """
+
+    facts: SinkRepairFacts
+    move: SinkMoved
+    empties: bool
+    table: str
+    gaps: Sequence[str]
+
+
+def prepare_sink_resync(
+    admin: Admin, sink: DeclaredSink, report: Report, **options: bool
+) -> PlannedCommand[SinkRepair, SinkRepair]:
+    """It returns what it has done, and waits if workers run. `options`: see `plan_repair`."""
+
+    def apply(_shown: SinkRepair) -> SinkRepair:
+        with outside_errors(sink), open_for_repair(admin, sink) as (writer, facts):
+            plan = plan_repair(facts, **options)  # Time has passed.
+            requests = apply_repair(admin, writer, plan)
+        if facts.has_workers:
+            _wait(admin, plan, requests, report)
+        return plan
+
+    with outside_errors(sink), open_for_repair(admin, sink) as (_, facts):
+        return PlannedCommand(plan_repair(facts, **options), apply)
+
+
+@contextmanager
+def open_for_repair(
+    admin: Admin, sink: DeclaredSink
+) -> Iterator[tuple[SinkWriter, SinkRepairFacts]]:
+    """Open the target, and ask it and the cluster where the sink stands."""
+    topic = sink.topic.name
+    topic_id, numbers = ids_of(admin, [topic])[topic], [p.number for p in admin.partitions([topic])]
+    erasures = ErasureLog(admin, sink.app).read()
+    live = application_id(sink.app, VersionLog(admin, sink.app).refresh().live)
+    last = read_definitions(admin, live)[-1:] if sink.table and sink.owns_topic else ()
+    with sink.sink.open(replace(run_of(sink, topic_id, numbers), is_resync=True)) as writer:
+        facts = SinkRepairFacts(
+            sink,
+            live,
+            topic_id,
+            survey_sink(admin, sink, writer, topic_id, numbers),
+            is_compacted="compact" in admin.topic_settings(topic).get("cleanup.policy", ""),
+            can_empty=isinstance(writer, RepairableWriter) and writer.may_start_over(),
+            has_workers=bool(admin.members(sink.group)),
+            erased_ends=[
+                ends
+                for request, ends in erasures.cuts_in(topic, topic_id)
+                if sink.table and is_affected(sink.table, request.tables)
+            ],
+            referring=tables_referring_to(writer),
+            was_absent=any(lacks_output(one.stores.values(), topic) for one in last),
+        )
+        yield writer, facts
+
+
+def plan_repair(
+    facts: SinkRepairFacts, *, accepts_gap: bool = False, is_emptied: bool = False
+) -> SinkRepair:
+    """`is_emptied`: the user has deleted the target's rows.
+
+    Raises:
+        StateError: CANNOT_RESYNC; the target would lack rows, or have some twice.
+    """
+    sink, parts = facts.sink, facts.partitions
+    table = sink.table if sink.table and output_topics(sink.table) else None
+    now = {one.number: start_of(sink, one) for one in parts}
+    gaps = [one.problem for one in now.values() if one.problem]
+    is_blank = all(one.keeps_positions and one.position is None for one in parts)
+    starts_over = is_emptied or (not accepts_gap and (facts.can_empty or is_blank))
+    if not starts_over:
+        # A table's target that has had every delete only needs the rows.
+        if not accepts_gap and (table is None or gaps or any(one.reset for one in parts)):
+            reason = "cannot delete the rows that its target has"
+            if facts.referring:
+                reason += f": through foreign keys, that could change {', '.join(facts.referring)}"
+            raise _not_empty(sink, reason)
+        starts = {number: one.commit.offset for number, one in now.items() if one.problem}
+        _refuse_skipped_erasures(facts, starts)
+    elif facts.has_workers and not facts.can_empty and table is None:
+        raise _not_empty(sink, "is running, so its target may not be empty any more")
+    elif table is not None and table.window is None and table.window_of_rows is None:
+        starts, gaps = {one.number: one.held.end for one in parts}, []
+    else:  # A table's expired windows are only in the kept results.
+        starts = {one.number: max(one.first_offset, one.held.start) for one in parts}
+        if (gaps := list(_missing_results(facts))) and not accepts_gap:
+            raise _not_kept(sink, gaps[0])
+    move = SinkMoved(
+        sink.topic.name,
+        facts.topic_id,
+        {one.number: one.held.end for one in parts},
+        sink.name,
+        1 + max(map(_last_generation, parts)),
+        starts,
+        {number: one.commit.offset for number, one in now.items() if one.is_fork},
+        {} if starts_over else {number: now[number].commit.generation for number in starts},
+        after_absence=facts.was_absent,
+    )
+    return SinkRepair(
+        facts, move, starts_over and facts.can_empty, table.name if table else "", gaps
+    )
+
+
+def _refuse_skipped_erasures(facts: SinkRepairFacts, starts: Mapping[int, int]) -> None:
+    for one in (one for one in facts.partitions if one.position is not None):
+        erased_end = max((ends.get(one.number, 0) for ends in facts.erased_ends), default=0)
+        if (one.position or 0) % GENERATION_SIZE < min(erased_end, starts.get(one.number, 0)):
+            raise StateError(
+                f"the target of sink {facts.sink.name} is older than an erasure, and would keep the erased rows",
+                code="CANNOT_RESYNC",
+                hint="stop the workers, delete the sink's rows from the target, and add --emptied",
+            )
+
+
+def _last_generation(part: SinkPartition) -> int:
+    others = (one.generation for one in (*part.moves, part.commit) if one is not None)
+    return max([(part.position or 0) // GENERATION_SIZE, *others])
+
+
+def _missing_results(facts: SinkRepairFacts) -> Iterator[str]:
+    topic = facts.sink.topic.name
+    if facts.is_compacted:
+        yield f"{topic} is compacted, and may have only the last record of each key"
+    if any(one.reset and not one.reset.is_whole for one in facts.partitions):
+        yield "the app's last reset did not read all of its earlier input"
+    for one in facts.partitions:
+        if one.first_offset < one.held.start:
+            yield f"offsets {one.first_offset} to {one.held.start - 1} of {topic}-{one.number} are deleted"
+
+
+def _not_empty(sink: DeclaredSink, reason: str) -> StateError:
+    return StateError(
+        f"sink {sink.name} {reason}",
+        code="CANNOT_RESYNC",
+        hint="stop the workers, delete the sink's rows from the target, and add --emptied; or add"
+        " --accept-gap to keep these rows and go on",
+    )
+
+
+def _not_kept(sink: DeclaredSink, reason: str) -> StateError:
+    anew = ". A sink with a new name= and backfill=True computes the results again from the input"
+    return StateError(
+        f"sink {sink.name} cannot write all results again: {reason}",
+        code="CANNOT_RESYNC",
+        hint="add --accept-gap to keep the target's rows and go on; or empty the target, and add"
+        " --emptied --accept-gap to write what is kept"
+        + (anew if sink.owns_topic and not sink.is_table else ""),
+    )
+
+
+def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence[Resync]:
+    """Return the requests that the tasks have yet to carry out. If it fails, plan and apply again."""
+    facts, move, requests = plan.facts, plan.move, list[Resync]()
+    log = ConnectorLog(admin, facts.app).read()
+    _refuse_later_replays(log, move)
+    if plan.table:  # First, so that an emptied target is filled even if the command dies.
+        request_id = f"sink {move.sink} {move.generation} {admin.clock.now_ms()}"
+        requests = request_resyncs(
+            admin, facts.app, [Resync(plan.table, (move.topic,))], request_id
+        )
+    log.append(move)  # Workers would take a generation that is not in the log for a lost history.
+    positions = {n: position_of(move.generation, offset) for n, offset in move.starts.items()}
+    if plan.empties:
+        assert isinstance(writer, RepairableWriter)
+        writer.start_over(positions)
+    elif (stored := writer.stored_offsets()) is not None:
+        if move.starts and not move.kept and isinstance(writer, PostponingWriter):
+            # Discard the postponed rows, because the sink skips any deletes that follow them.
+            writer.retry_postponed(lambda _: SinkRow(None, None, 0, 0, ()))
+        for number, position in positions.items():
+            writer.write(SinkBatch(number, [], stored.get(number), position))
+    log.append(move)  # Each entry makes the workers read the target's positions again.
+    return requests
+
+
+def _refuse_later_replays(log: ConnectorLog, move: SinkMoved) -> None:
+    """The move would take the target's position back."""
+    moves = log.moves_of(move.sink, move.topic, move.topic_id)
+    if any(isinstance(one, SinkReplay) and one.generation >= move.generation for one in moves):
+        raise StateError(
+            f"sink {move.sink} has replayed dead letters since the resync was planned",
+            code="CANNOT_RESYNC",
+            hint="run the command again",
+        )
+
+
+def _wait(admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Report) -> None:
+    """Return when the workers have written the target.
+
+    Raises:
+        ClientError: TIMED_OUT; the workers are gone, or the sink makes no progress.
+    """
+    sink, app = plan.facts.sink, plan.facts.app
+    patience = Patience(admin.clock, sink, "Do the workers run, and write this same target?")
+
+    def pause_for_tasks(duration_s: float) -> None:
+        if admin.members(app):
+            patience.note_progress()
+        patience.pause(duration_s)
+
+    def on_progress(text: str) -> None:
+        report(text)
+        patience.note_progress()
+
+    wait_for_resyncs(admin, app, requests, pause_for_tasks, report)
+    ends = admin.end_offsets(admin.partitions([sink.topic.name]))
+    work_left = partial(_offsets_left, admin, plan, ends)
+    wait_for_workers(work_left, patience.pause, on_progress, of_connector=True)
+
+
+def _offsets_left(admin: Admin, plan: SinkRepair, ends: Mapping[Partition, int]) -> str:
+    move, offsets = plan.move, dict(plan.move.starts)
+    for number, commit in read_sink_commits(admin, plan.facts.sink, move.topic_id).items():
+        if number not in move.starts or commit.generation >= move.generation:
+            offsets[number] = commit.offset
+    left = sum(max(0, end - offsets.get(part.number, 0)) for part, end in ends.items())
+    return f"writing the target; offsets left: {left:,}" if left else ""

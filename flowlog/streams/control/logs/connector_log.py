@@ -1,0 +1,159 @@
+"""The log of the rare events in the life of an app's connectors. A stored format.
+
+All versions of the app share it, and a reset keeps it. It is created with its first entry.
+"""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+import msgspec
+
+from flowlog.client.topics import ids_differ
+from flowlog.streams.control.creating import ids_of
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.names import connector_log_topic, name_and_version
+
+from .control_log import ControlLog
+
+
+class ConnectorEvent(msgspec.Struct, frozen=True, tag=True):
+    """`ends`: the end offsets of the connector's topic at that time, by partition.
+
+    An event that holds for every topic of this name has no `topic_id` and no `ends`.
+    """
+
+    topic: str
+    topic_id: str
+    ends: dict[int, int]
+
+
+class SinkMoved(ConnectorEvent, frozen=True):
+    """A resync has the sink go on from `starts`, in a new generation.
+
+    forks: a position of an earlier generation beyond these offsets belongs to a lost history.
+    kept: by partition, the generation that the target was in, if it keeps its rows.
+    after_absence: the app had run without the sink, so the topic lacks changes from before.
+    """
+
+    sink: str
+    generation: int
+    starts: dict[int, int]
+    forks: dict[int, int]
+    kept: dict[int, int] = {}
+    after_absence: bool = False
+
+
+class SinkReplay(SinkMoved, frozen=True, kw_only=True):
+    """Reserves a generation for the write that replays these dead letters. No offset moves."""
+
+    partition: int
+    letters: tuple[str, ...]
+
+
+class RowsInDoubt(ConnectorEvent, frozen=True):
+    """A stream's target may have the rows from `start` to `end`, even if they have open letters.
+
+    generation: the target's at that time.
+    """
+
+    sink: str
+    generation: int
+    partition: int
+    start: int
+    end: int
+
+
+class ResultsRepeated(ConnectorEvent, frozen=True):
+    """A reset has the app write its results again. `is_whole`: from all input that it ever had."""
+
+    is_whole: bool
+
+
+class HistoryEnded(ConnectorEvent, frozen=True):
+    """A source with `history=True` has written all of its history."""
+
+
+class SnapshotWritten(ConnectorEvent, frozen=True):
+    """The topic has rows of its source's snapshot. This outlasts the source's positions."""
+
+
+class SourceResync(ConnectorEvent, frozen=True):
+    """Asks a source for a new snapshot; or, without a `request` id, to go on after its removal."""
+
+    request: str
+
+
+class ConnectorRemoved(ConnectorEvent, frozen=True):
+    """Written before a removal, and again after it. `has_gap`: the connector cannot simply go on."""
+
+    name: str
+    has_gap: bool
+    is_done: bool = False
+
+
+E = TypeVar("E", bound=ConnectorEvent)
+_EVENTS: Any = (
+    SinkMoved
+    | SinkReplay
+    | RowsInDoubt
+    | ResultsRepeated
+    | HistoryEnded
+    | SnapshotWritten
+    | SourceResync
+    | ConnectorRemoved
+)
+
+
+class ConnectorLog(ControlLog[ConnectorEvent]):
+    """See `ControlLog`."""
+
+    def __init__(self, admin: Admin, app: str) -> None:
+        super().__init__(admin, connector_log_topic(app), _EVENTS)
+
+    def find(self, kind: type[E], topic: str, topic_id: str) -> list[E]:
+        """The events of a topic that have been read, oldest first."""
+        found = (one for one in self.entries if isinstance(one, kind) and one.topic == topic)
+        return [one for one in found if not ids_differ(one.topic_id, topic_id)]
+
+    def moves_of(self, sink: str, topic: str, topic_id: str) -> list[SinkMoved]:
+        return [one for one in self.find(SinkMoved, topic, topic_id) if one.sink == sink]
+
+    def last_snapshot_request(self, source: str) -> str:
+        """Its id; "" if there is none."""
+        found = (one for one in reversed(self.entries) if isinstance(one, SourceResync))
+        return next((one.request for one in found if one.topic == source), "")
+
+    def removal_of(self, name: str) -> ConnectorRemoved | None:
+        """The connector's last removal, unless a resync has followed."""
+        for one in reversed(self.entries):
+            match one:
+                case ConnectorRemoved() if one.name == name:
+                    return one
+                case SinkReplay():
+                    continue
+                case SinkMoved(sink=resynced) | SourceResync(topic=resynced) if resynced == name:
+                    return None
+        return None
+
+
+def note_repeated_results(admin: Admin, app: str, *, is_whole: bool) -> None:
+    """For a reset, which may not have the app's code: note where its sinks' topics end."""
+    name = name_and_version(app)[0]
+    topics = [
+        t for t in admin.partition_counts() if t.startswith(f"{name}-") and t.endswith("-sink")
+    ]
+    if events := [ResultsRepeated(*_topic_now(admin, topic), is_whole) for topic in topics]:
+        ConnectorLog(admin, app).append(*events)
+
+
+def note_history_end(admin: Admin, app: str, topic: str) -> None:
+    """Note that all records of a source's history are in its topic, unless that is known."""
+    log, event = ConnectorLog(admin, app).read(), HistoryEnded(*_topic_now(admin, topic))
+    if not log.find(HistoryEnded, topic, event.topic_id):
+        log.append(event)
+
+
+def _topic_now(admin: Admin, topic: str) -> tuple[str, str, dict[int, int]]:
+    ends = admin.end_offsets(admin.partitions([topic]))
+    return topic, ids_of(admin, [topic])[topic], {part.number: end for part, end in ends.items()}

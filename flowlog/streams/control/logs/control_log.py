@@ -1,0 +1,176 @@
+"""A topic of one partition that keeps its few records forever; workers agree through their order."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+from itertools import chain
+from math import inf
+from typing import Any, Final, Generic, Self, TypeVar
+
+import msgspec
+
+from flowlog.client.bounded import NO_END, BoundedReader
+from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.topics import NewTopic, TopicIdentity
+from flowlog.errors import FlowlogError
+from flowlog.streams.control.creating import SAFE_REPLICAS, on_new_topic
+from flowlog.streams.formats import EXTENDED_FORMAT, FORMAT, check_format
+from flowlog.streams.ports import Admin
+
+log: Final = logging.getLogger("flowlog.streams.start")
+
+E = TypeVar("E")
+
+LOOK_S: Final = 2.0
+"""How often `poll` looks whether the topic exists, or has been replaced."""
+SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+_FORMAT_HEADER: Final = "flowlog.format"
+
+
+class ControlLog(Generic[E]):
+    """Not thread-safe. Nothing connects until it is used, and a missing topic is an empty log.
+
+    Its methods raise `ClientError`, and `NewerFormatError` for an entry of a later release.
+    """
+
+    def __init__(
+        self,
+        admin: Admin,
+        topic: str,
+        kind: type[E],
+        codec: Any = msgspec.json,
+        *,
+        refuses_hidden: bool = False,
+    ) -> None:
+        """`refuses_hidden`: raise NOT_ALLOWED if ACLs hide the topic.
+
+        Otherwise a hidden topic counts as missing, unless it was seen before: most apps never have
+        it, and their users may lack the right to ask.
+        """
+        self.is_hidden = False
+        self._refuses_hidden = refuses_hidden
+        self.part = Partition(topic, 0)
+        self.entries: list[E] = []
+        self.next_offset = 0
+        self._admin, self._kind, self._codec = admin, kind, codec
+        self._topic_id: str | None = None
+        self._reader: BoundedReader | None = None
+        self._looking: Future[Mapping[str, TopicIdentity]] | None = None
+        self._next_look_s = 0.0
+
+    def take(self, offset: int, entry: E) -> None:
+        """Called with each entry. A subclass may keep only what the entries add up to."""
+        self.entries.append(entry)
+
+    def forget(self) -> None:
+        """Called when the topic has been deleted or replaced."""
+        self.entries = []
+
+    def read(self) -> Self:
+        """Read up to the end, or to the first open transaction."""
+        on_new_topic(self._admin, self._read)
+        return self
+
+    def poll(self) -> None:
+        """Take what has arrived, without waiting for more."""
+        if (
+            self._looking is None
+            and (now_s := self._admin.clock.monotonic_s()) >= self._next_look_s
+        ):
+            self._next_look_s = now_s + LOOK_S
+            self._looking = self._admin.in_background(self._describe)
+        if self._looking is not None and self._looking.done():
+            looked, self._looking = self._looking, None
+            if looked.exception() is None:
+                self._note_topic(looked.result())
+        if self._topic_id is None:
+            return
+        reader = self._reader = self._reader or self._open(NO_END, inf)
+        try:
+            self._take_all(chain(*reader.poll(0).batches.values()))
+        except FlowlogError:
+            self.close()
+            raise
+        self.next_offset = max(self.next_offset, reader.left[self.part].start)
+
+    def append(self, *entries: E, data_format: int = FORMAT) -> None:
+        """Create the topic if necessary."""
+        admin, headers = self._admin, [(_FORMAT_HEADER, str(data_format).encode())]
+        if self.part.topic not in admin.partition_counts():
+            # Whatever the broker's default: the topic is tiny, and no worker starts without it.
+            has_brokers = admin.describe_cluster().broker_count >= SAFE_REPLICAS
+            self._create(SAFE_REPLICAS if has_brokers else -1)
+        now_ms, values = admin.clock.now_ms(), map(self._codec.encode, entries)
+        admin.append(self.part.topic, [(None, one, now_ms, headers, None) for one in values])
+
+    def close(self) -> None:
+        """Close the connection of `poll`, which opens it again."""
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            reader.close()
+
+    def _describe(self) -> Mapping[str, TopicIdentity]:
+        try:
+            found = self._admin.describe_topics([self.part.topic])
+        except ClientError as error:
+            if error.code != NOT_ALLOWED or self._refuses_hidden or self._topic_id is not None:
+                raise
+            self.is_hidden = True
+            return {}
+        self.is_hidden = False
+        return found
+
+    def _note_topic(self, found: Mapping[str, TopicIdentity]) -> None:
+        topic_id = next((one.topic_id for one in found.values()), None)
+        if self._topic_id not in (None, topic_id):
+            self._start_over()
+        self._topic_id = topic_id
+
+    def _start_over(self) -> None:
+        self.close()
+        self.next_offset = 0
+        self.forget()
+
+    def _read(self) -> None:
+        self._looking = None  # Its answer would be older.
+        self._note_topic(self._describe())
+        if self._topic_id is not None:
+            end_offset = self._admin.stable_offsets([self.part])[self.part]
+            if end_offset < self.next_offset:  # It was replaced, on a cluster without topic ids.
+                self._start_over()
+            self._take_all(self._open(end_offset, None))
+            self.next_offset = end_offset
+
+    def _open(self, end_offset: int, patience_s: float | None) -> BoundedReader:
+        ranges = {self.part: OffsetRange(self.next_offset, end_offset)}
+        return BoundedReader(self._admin, ranges, patience_s=patience_s, on_deleted=_warn_of_loss)
+
+    def _take_all(self, messages: Iterable[Any]) -> None:
+        for message in messages:
+            if (offset := message.offset()) < self.next_offset:  # `read` has overtaken `poll`.
+                continue
+            if found := dict(message.headers() or ()).get(_FORMAT_HEADER):
+                check_format(
+                    found.decode(errors="replace"), f"topic {self.part.topic}", EXTENDED_FORMAT
+                )
+            try:
+                self.take(offset, self._codec.decode(message.value() or b"", type=self._kind))
+            except msgspec.DecodeError as error:
+                log.warning("ignored offset %d of %s: %s", offset, self.part.topic, error)
+            self.next_offset = offset + 1
+
+    def _create(self, replicas: int) -> None:
+        try:
+            self._admin.create_topic(NewTopic(self.part.topic, 1, replicas, SETTINGS))
+        except ClientError as error:
+            if replicas > 0 and error.code in ("POLICY_VIOLATION", "INVALID_REPLICATION_FACTOR"):
+                self._create(-1)
+            elif error.code != "TOPIC_ALREADY_EXISTS":
+                raise
+
+
+def _warn_of_loss(part: Partition, offsets: OffsetRange) -> None:
+    log.warning("the entries of %s before offset %d were deleted", part.topic, offsets.end)

@@ -1,0 +1,88 @@
+"""An app's erasure log, which all of its versions share. `stored.erasures` describes the entries."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from flowlog.client.offsets import Partition
+from flowlog.client.topics import ids_differ
+from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress, InputEnds
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.names import erasure_topic, name_and_version
+
+from .app_logs import VersionLog
+from .control_log import ControlLog
+from .event_secrets import destroy_secrets
+
+
+class ErasureLog(ControlLog[Erasure | ErasureCut]):
+    """The workers take one request after the other, so `cuts[n]` ends `requests[n]`."""
+
+    def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
+        kinds: Any = Erasure | ErasureCut
+        super().__init__(admin, erasure_topic(app), kinds, refuses_hidden=refuses_hidden)
+        self._versions = VersionLog(admin, name_and_version(app)[0])
+        self.requests: list[Erasure] = []
+        self.cuts: list[ErasureCut] = []
+
+    @property
+    def unfinished(self) -> list[Erasure]:
+        return self.requests[len(self.cuts) :]
+
+    def take(self, offset: int, entry: Erasure | ErasureCut) -> None:
+        if isinstance(entry, Erasure):
+            last = self.requests[-1].number if self.requests else 0
+            self.requests.append(replace(entry, number=max(entry.number, last + 1)))
+        elif self.unfinished and self.unfinished[0].number == entry.number:
+            self.cuts.append(entry)
+
+    def forget(self) -> None:
+        self.requests, self.cuts = [], []
+
+    def cuts_in(self, topic: str, topic_id: str) -> Iterator[tuple[Erasure, dict[int, int]]]:
+        """The finished erasures, oldest first, each with its offsets in this topic."""
+        for request, cut in zip(self.requests, self.cuts, strict=False):
+            if topic in cut.ends and not ids_differ(cut.ends[topic][0], topic_id):
+                yield request, dict(enumerate(cut.ends[topic][1]))
+
+    def finish(self, request: Erasure, paused_at: InputEnds) -> None:
+        """Destroy the key's secrets, and append the cut. All tasks have paused at these offsets."""
+        earlier = [one for one in self.requests if one.number < request.number]
+        for name, topic in request.secrets.items():
+            key = request.tables[name]
+            eras = [0, *(one.number for one in earlier if one.tables.get(name) == key)]
+            destroy_secrets(self._admin, topic, key, eras)
+        ends = dict(request.ends)
+        for topic, (topic_id, offsets) in paused_at.items():
+            asked_id, asked = ends.get(topic, ("", ()))
+            least = dict(enumerate(asked)) if asked_id == topic_id else {}
+            ends[topic] = topic_id, tuple(max(at, least.get(n, 0)) for n, at in enumerate(offsets))
+        # A reset deletes the commits, which also show that this log must exist.
+        self._versions.lock_out_earlier_releases(erasure=request.number)
+        self.append(ErasureCut(request.number, self._admin.clock.now_ms(), ends))
+
+
+def input_ends(admin: Admin, offsets: Mapping[Partition, int]) -> InputEnds:
+    """These offsets in the form of the log."""
+    return {
+        name: (
+            one.topic_id,
+            tuple(offsets.get(Partition(name, n), 0) for n in range(one.partition_count)),
+        )
+        for name, one in admin.describe_topics({part.topic for part in offsets}).items()
+    }
+
+
+def partitions_behind(
+    parts: Collection[Partition], positions: Mapping[TopicPart, TaskPosition], goal: ErasureProgress
+) -> list[Partition]:
+    """The partitions whose tasks have not committed this step of an erasure."""
+    return [
+        part
+        for part in parts
+        if positions.get((part.topic, part.number), TaskPosition()).erasure < goal
+    ]

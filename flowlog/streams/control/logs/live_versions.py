@@ -1,0 +1,30 @@
+"""Which of an app's running versions its plain name stands for."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.names import application_id, name_and_version
+
+from .app_logs import VersionLog
+
+
+def live_names(admin: Admin, running: Collection[str]) -> dict[str, str]:
+    """The app's name for each of these application ids that is live, such as {"shop.v2": "shop"}.
+
+    If the ACLs hide an app's versions, the name stands for version 1.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    live = {name_and_version(one)[0]: 1 for one in running}
+    for name in {name for name, version in map(name_and_version, running) if version > 1}:
+        try:
+            live[name] = VersionLog(admin, name).refresh().live
+        except ClientError as error:
+            if error.code != NOT_ALLOWED:
+                raise
+    names = {application_id(name, version): name for name, version in live.items()}
+    return {one: names[one] for one in running if one in names}

@@ -1,0 +1,55 @@
+"""The log of an app's repartitionings. It exists from the first one on, for all versions of the app."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.ports import Admin, AdminTransaction
+from flowlog.streams.topology.names import name_and_version, placement_topic
+from flowlog.streams.topology.placement import Placement
+from flowlog.streams.topology.routing import with_placement
+from flowlog.streams.topology.topology import Topology
+
+from .app_logs import VersionLog
+from .control_log import ControlLog
+
+
+class PlacementEntry(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`split`: a changelog, a partition whose rows have moved, and the number of that placement."""
+
+    placement: Placement | None = None
+    split: tuple[str, int, int] | None = None
+
+
+class PlacementLog(ControlLog[PlacementEntry]):
+    """Only the holder of the reset lock writes it."""
+
+    def __init__(self, admin: Admin, app: str) -> None:
+        super().__init__(admin, placement_topic(app), PlacementEntry)
+        self._versions = VersionLog(admin, name_and_version(app)[0])
+        self.forget()
+
+    def take(self, offset: int, entry: PlacementEntry) -> None:
+        self.placement: Placement = entry.placement or self.placement
+        if entry.split:
+            self.splits[Partition(*entry.split[:2])] = entry.split[2]
+
+    def forget(self) -> None:
+        self.placement = Placement()
+        self.splits: dict[Partition, int] = {}
+
+    def prepare(self) -> None:
+        """Create the log, and lock out the releases that would ignore it."""
+        self._versions.lock_out_earlier_releases()
+        self.append(PlacementEntry())
+
+    def write(self, transaction: AdminTransaction, entry: PlacementEntry) -> None:
+        """Append an entry as part of a transaction."""
+        now_ms = self._admin.clock.now_ms()
+        transaction.write(self.part, (None, msgspec.json.encode(entry), now_ms, None, None))
+
+
+def as_placed(admin: Admin, topology: Topology) -> Topology:
+    """The topology as it runs on this cluster. Raises as `with_placement`."""
+    return with_placement(topology, PlacementLog(admin, topology.app).read().placement)

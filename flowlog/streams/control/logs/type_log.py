@@ -1,0 +1,133 @@
+"""The control log in which an app publishes the types of its topics, for SQL, exports and the console.
+
+Workers never depend on it, so a failure to write it is a warning.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from math import inf
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.schema.model import DataType, DescribedSource, union_of
+from flowlog.streams.control.creating import wait_for_ids
+from flowlog.streams.ports import Admin
+from flowlog.streams.serdes.published import UNDECLARED, PartType
+from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, types_topic
+from flowlog.streams.topology.topology import Topology
+
+from .control_log import ControlLog
+
+log: Final = logging.getLogger("flowlog.streams.start")
+
+ASK_AGAIN_S: Final = 60.0
+
+
+class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
+    """It replaces the earlier entry with its `topic` and `is_from_source`. This is a stored format.
+
+    key, value: see `PartType`. An entry without them withdraws the earlier one.
+    """
+
+    topic: str
+    is_from_source: bool = False
+    topic_id: str = ""
+    key: Any = None
+    value: Any = None
+
+
+class TypeLog(ControlLog[TypeEntry]):
+    def __init__(self, admin: Admin, topic: str) -> None:
+        super().__init__(admin, topic, TypeEntry)
+        self.current: dict[tuple[str, bool], TypeEntry] = {}
+
+    def take(self, offset: int, entry: TypeEntry) -> None:
+        self.current[entry.topic, entry.is_from_source] = entry
+        if entry.value is None:
+            del self.current[entry.topic, entry.is_from_source]
+
+    def forget(self) -> None:
+        self.current = {}
+
+    def publish(self, entries: Iterable[TypeEntry]) -> None:
+        """Append the entries that the log lacked when it was last read."""
+        if new := [e for e in entries if e != self.current.get((e.topic, e.is_from_source))]:
+            self.append(*new)
+
+    def add_source_type(self, topic: str, rows: PartType) -> None:
+        """The topic still has the rows of earlier files, so their types stay as alternatives."""
+        topic_id = wait_for_ids(self._admin, [topic])[topic]
+        if (old := self.read().current.get((topic, True))) and old.topic_id == topic_id:
+            rows = replace(rows, type=union_of([PartType.from_json(old.value).type, rows.type]))
+        self.publish([TypeEntry(topic, True, topic_id, UNDECLARED.to_json(), rows.to_json())])
+
+
+def publish_types(admin: Admin, topology: Topology) -> None:
+    """Publish what the app declares, and withdraw what it no longer does."""
+    matched = [
+        s.topic
+        for sub in topology.sub_topologies
+        if sub.pattern and sub.topics
+        for s in sub.sources
+    ]
+    with _as_warning(topology.app):
+        ids = wait_for_ids(admin, [one.name for one in topology.external_topics])
+        ids |= {one.topic: one.topic_id for one in topology.matches if one}  # These may be gone.
+        own = TypeLog(admin, types_topic(topology.app)).read()
+        own.publish(
+            TypeEntry(
+                one.name,
+                topic_id=ids[one.name],
+                key=PartType.of(one.key_serde or one.written_key_serde).to_json(),
+                value=PartType.of(one.value_serde).to_json(),
+            )
+            for one in (*topology.external_topics, *matched)
+        )
+        kept = {(name, False) for name in ids}
+        kept |= {(one.name, True) for one in topology.connectors if one.kind == "source"}
+        if gone := sorted(own.current.keys() - kept):
+            own.append(*(TypeEntry(*one) for one in gone))
+
+
+def publish_loaded_type(admin: Admin, topic: str, rows: DataType) -> None:
+    """For a file that `flowlog produce` loads. Raises as `ControlLog` and `PartType.from_json`."""
+    TypeLog(admin, LOADED_TYPES_TOPIC).add_source_type(topic, PartType("json", rows))
+
+
+class SourceTypePublisher:
+    """Publishes what the files or the table of a source declare beyond its class."""
+
+    def __init__(self, admin: Admin, source: DeclaredSource) -> None:
+        self._admin, self._source = admin, source
+        self._has_asked = False
+        self._next_s = -inf
+
+    def maybe_publish(self, *, has_records: bool) -> None:
+        """At the first chunk, and then with records until the source states a type: files may come later."""
+        source, now_s = self._source, self._admin.clock.monotonic_s()
+        if now_s < self._next_s or (self._has_asked and not has_records):
+            return
+        self._has_asked, self._next_s = True, now_s + (ASK_AGAIN_S if has_records else 0)
+        if isinstance(source.source, DescribedSource):
+            with _as_warning(f"the source {source.name}"):
+                declared = PartType.of(source.topic.value_serde)
+                if (stated := replace(declared, type=source.source.data_type())) != declared:
+                    own = TypeLog(self._admin, types_topic(source.app))
+                    own.add_source_type(source.name, stated)
+                    self._next_s = inf
+
+
+@contextmanager
+def _as_warning(owner: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # A class or a source may raise anything.
+        log.warning(
+            "the types of %s are not published, so SQL and exports may infer them: %s", owner, error
+        )

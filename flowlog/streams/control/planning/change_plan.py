@@ -1,0 +1,289 @@
+"""The planner: what new code means for an app that holds data, and which command gets it there.
+
+It is pure. `start_checks` finds what differs; this module chooses the cheapest safe remedy, and says what
+becomes of each table, step and sink. Workers and commands take their words from here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from msgspec import structs
+
+from flowlog.base.text_values import plural
+from flowlog.errors import FlowlogError
+from flowlog.streams.control.checks.start_checks import findings
+from flowlog.streams.control.checks.state_changes import unreadable_history
+from flowlog.streams.control.resources.findings import ChangeFinding
+from flowlog.streams.control.resources.inventory import Inventory, kind_of
+from flowlog.streams.dead_letters import Letter
+from flowlog.streams.errors import StateError
+from flowlog.streams.refusals import rebuild_command, rebuild_hint
+from flowlog.streams.stored.versions import Versions
+from flowlog.streams.topology.definition import compare, define
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.topology import Topology
+
+from .corrections import correction_gaps
+from .planned_parts import PlannedPart, Way, column_warnings, planned_parts
+from .rebuild_input import InputFacts, history_topics, input_gaps
+from .rebuild_plan import (
+    check_handover,
+    checked_carrier,
+    refuse,
+    repeated_calls,
+    stores_to_keep,
+    unfit_stores,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeRoute:
+    """The way from the live version to the new code.
+
+    kept: the stores that are not recomputed.
+    obstacle: why there can be no rebuild, or not yet.
+    restarts_first: kept stores have a migration or a backfill to finish before the rebuild.
+    """
+
+    way: Way
+    command: str
+    kept: frozenset[str] = frozenset()
+    obstacle: FlowlogError | None = None
+    restarts_first: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePlan:
+    """What `flowlog app plan` shows.
+
+    findings: each with its whole remedy.
+    can_start: workers with this code would start now.
+    hint, command: what to do next. The command is "" if the code has to change first.
+    reads: by topic, how many records are processed again, at most.
+    """
+
+    parts: Sequence[PlannedPart]
+    findings: Sequence[ChangeFinding]
+    can_start: bool
+    hint: str
+    command: str
+    reads: Mapping[str, int] = field(default_factory=dict)
+    costs: Sequence[str] = ()
+
+
+def advised_findings(topology: Topology, inventory: Inventory) -> list[ChangeFinding]:
+    """What a worker of the inventory's version says at its start."""
+    found = _findings(topology, inventory)
+    route = _route(topology, inventory, found)
+    return [_advised(one, route, inventory.app) for one in found]
+
+
+def problems(topology: Topology, inventory: Inventory) -> list[FlowlogError]:
+    """The errors that keep a worker from starting."""
+    return [one.error() for one in advised_findings(topology, inventory) if one.code]
+
+
+def doubts(topology: Topology, inventory: Inventory, option: str = "") -> list[str]:
+    """The warnings with which a worker starts. `option`: see `ClientSettings`."""
+    return [
+        f"{one.message}. Hint: {one.hint}"
+        + (". APP is the app's file or module" if "APP" in one.command.split() else "")
+        + (one.command and f". Try: {one.command}{option}")
+        for one in advised_findings(topology, inventory)
+        if not one.code
+    ]
+
+
+def plan_change(
+    topology: Topology,
+    live: Inventory,
+    inputs: InputFacts,
+    open_letters: Sequence[Letter] = (),
+    refusals: Sequence[FlowlogError] = (),
+) -> ChangePlan:
+    """Compare the code with the live version, whether or not the code has a higher `version=`.
+
+    Args:
+        live: with its `definitions`.
+        refusals: of the checks that ask the cluster.
+    """
+    is_raised = topology.app != live.app
+    found = [*_findings(topology, live), *map(ChangeFinding.of, refusals)]
+    route = _route(topology, live, found)
+    parts = planned_parts(topology, live, found, route.kept, route.way)
+    blocked = _blocking_letter(topology, live, route, open_letters)
+    if is_raised:  # A rebuild has its own checks, and leaves the live version's state alone.
+        route = replace(route, obstacle=route.obstacle or next(iter(refusals), blocked))
+        hint = _raised_hint(route, found)
+        found = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
+        command = found[0].command if found and route.way == "rebuild" else route.command
+    else:
+        found = [_advised(one, route, live.app) for one in found]
+        urgent = [x for x in found if x.code and not x.recomputes] or [
+            x for x in found if x.recomputes
+        ]
+        hint, command = (urgent[0].hint, urgent[0].command) if urgent else ("", route.command)
+        if blocked:
+            message = f"the rebuild would be refused, because {blocked}"
+            found.append(ChangeFinding("", message, "", blocked.hint, blocked.try_command))
+            if command == route.command:
+                hint, command = blocked.hint, blocked.try_command
+    found += column_warnings(topology, live, parts)
+    can_start = not is_raised and not any(one.code for one in found)
+    filled = {one.name for one in parts if one.action == "fill"}
+    from_rows = {node.name for _, node in topology.stores() if node.derived_from}
+    unread = route.kept - (filled - from_rows)
+    reads = {topic: inputs.records_to_read(topic) for topic in history_topics(topology, unread)}
+    costs = [f"reads up to {plural(count, 'record')} of {topic}" for topic, count in reads.items()]
+    costs += input_gaps(topology, unread, inputs)
+    for topic, reason in sorted(unreadable_history(topology, live.definitions).items()):
+        if topic in reads:
+            costs.append(f"earlier records of {topic} may fail or be misread: {reason}")
+    costs += _other_costs(topology, live, route, len(open_letters))
+    return ChangePlan(parts, found, can_start, hint, command, reads, costs)
+
+
+def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
+    """For the code of a version that a later one has replaced."""
+    (app, version), previous = name_and_version(topology.app), versions.previous
+    hint = (
+        f"to go back to this code, give it version={versions.live + 1}, and ask for the plan again"
+    )
+    command = ""
+    if (
+        previous
+        and previous.until_ms
+        and (previous.version, previous.placement) == (version, topology.placement.number)
+    ):
+        hint = f"version {version} is kept for a rollback, which needs a running worker of version {versions.live}"
+        command = "flowlog app rollback APP"
+    message = f"version {versions.live} of {app} has taken over from version {version}"
+    finding = ChangeFinding("", message, "APP_REPLACED", hint, command)
+    return ChangePlan((), [finding], can_start=False, hint=hint, command=command)
+
+
+def rebuild_parts(topology: Topology, live: Inventory, kept: Collection[str]) -> list[PlannedPart]:
+    """For a rebuild whose tables the user has chosen."""
+    return planned_parts(topology, live, _findings(topology, live), kept, "rebuild")
+
+
+def _findings(topology: Topology, live: Inventory) -> list[ChangeFinding]:
+    """A store that is refused needs no warning."""
+    found = list(
+        findings(topology, live if live.app == topology.app else _as_version(live, topology.app))
+    )
+    refused = {one.subject for one in found if one.code and one.recomputes}
+    return [one for one in found if one.code or not (one.recomputes and one.subject in refused)]
+
+
+def _as_version(live: Inventory, app: str) -> Inventory:
+    """The inventory as it would be if the live version had this application id."""
+
+    def renamed(topic: str) -> str:
+        is_own = kind_of(live.app, topic) or topic in crons
+        return app + topic.removeprefix(live.app) if is_own else topic
+
+    crons = live.cron_topics
+    positions = {
+        (renamed(topic), number): structs.replace(
+            one, sent={renamed(x): at for x, at in one.sent.items()}
+        )
+        for (topic, number), one in live.positions.items()
+    }
+    counts = {
+        renamed(x): count for x, count in live.partition_counts.items() if not kind_of(app, x)
+    }
+    return replace(live, app=app, positions=positions, partition_counts=counts, topic_ids={})
+
+
+def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) -> ChangeRoute:
+    """A rebuild of as few tables as possible; a reset only if the app cannot be rebuilt."""
+    names = frozenset(node.name for _, node in topology.stores())
+    tables = {one.subject for one in found if one.recomputes}
+    if not tables and topology.app == live.app:
+        return ChangeRoute("restart", "flowlog worker APP", names)
+    tables, kept = tables if tables <= names else set(), frozenset[str]()
+    try:
+        refuse(topology, names)
+        unfit = unfit_stores(topology, live, stores_to_keep(topology, live, tables))
+        kept = stores_to_keep(topology, live, {*tables, *unfit})
+        check_handover(topology, live, kept)
+        _check_same_times(topology, live)
+    except FlowlogError as error:
+        if error.code == "CANNOT_REBUILD" and not live.has_first_format:
+            return ChangeRoute("reset", f"flowlog app reset {live.app}", obstacle=error)
+        return ChangeRoute("rebuild", rebuild_command(tables), kept, error)
+    if unfit and topology.app == live.app and not any(one.code for one in found):
+        kept = stores_to_keep(topology, live, tables)
+        return ChangeRoute("rebuild", rebuild_command(tables), kept, restarts_first=True)
+    return ChangeRoute("rebuild", rebuild_command({*tables, *unfit}), kept)
+
+
+def _check_same_times(topology: Topology, live: Inventory) -> None:
+    """Raises StateError if `ts=` has changed. The rebuild itself checks times only at its switch."""
+    for change in compare(live.definition, define(topology, {})):
+        if change.kind == "time":
+            raise StateError(
+                f"both versions must give the records of {change.detail} the same times",
+                code="CANNOT_REBUILD",
+            )
+
+
+def _blocking_letter(
+    topology: Topology, live: Inventory, route: ChangeRoute, letters: Sequence[Letter]
+) -> FlowlogError | None:
+    if route.way == "rebuild":
+        try:
+            checked_carrier(topology, live, route.kept, letters)
+        except FlowlogError as error:
+            return error
+    return None
+
+
+def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFinding:
+    if not finding.recomputes:
+        return finding
+    hint = rebuild_hint(app, finding.hint)
+    if route.way == "reset":
+        start = f"{finding.hint}. Or stop" if finding.hint else "stop"
+        hint = (
+            f"{start} the workers and reset the app. It cannot be rebuilt, because {route.obstacle}"
+        )
+    elif route.restarts_first:
+        hint += (
+            ". First run this code with the live version=, until its migrations and backfills end"
+        )
+    elif finding.code:
+        hint += ". Under flowlog dev, reset the app instead"
+    return replace(finding, hint=hint, command=route.command)
+
+
+def _raised_hint(route: ChangeRoute, found: Sequence[ChangeFinding]) -> str:
+    if not any(one.code or one.recomputes for one in found):
+        return (
+            "no change was found that needs a rebuild: with the live version=, a restart is enough"
+        )
+    if route.way == "reset":
+        return "go back to the live version=, stop the workers and reset the app"
+    return route.obstacle.hint if route.obstacle else "start the previous code if no worker runs"
+
+
+def _other_costs(
+    topology: Topology, live: Inventory, route: ChangeRoute, letters: int
+) -> Iterator[str]:
+    if route.way == "rebuild":
+        yield from (
+            f"{name} makes its calls again" for name in repeated_calls(topology, route.kept)
+        )
+        yield from correction_gaps(topology, live, route.kept)
+    elif route.way == "reset":
+        yield "all steps are called again, and write their results again"
+    if letters:
+        effect = (
+            "a reset drops those whose records it reads"
+            if route.way == "reset"
+            else "a replay needs their steps' names unchanged"
+        )
+        yield f"{plural(letters, 'open dead letter')}: {effect}"

@@ -1,0 +1,133 @@
+"""What becomes of each table, step and sink, once `change_plan` has chosen the way. It is pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Literal, NamedTuple
+
+from flowlog.streams.control.checks.state_changes import migrated_tables
+from flowlog.streams.control.resources.findings import ChangeFinding
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.stored.due_walks import due_migrations
+from flowlog.streams.topology.backfill import backfills, is_backfilled
+from flowlog.streams.topology.build_scope import steps_off
+from flowlog.streams.topology.compile import all_steps, in_order
+from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.definition import define, first_migration
+from flowlog.streams.topology.names import changelog_topic
+from flowlog.streams.topology.topology import Topology
+
+from .corrections import plan_corrections
+from .rebuild_plan import repeated_calls
+
+Way = Literal["restart", "rebuild", "reset"]
+PartAction = Literal["keep", "migrate", "recompute", "fill", "correct", "remove"]
+
+
+class PlannedPart(NamedTuple):
+    """A row of the plan."""
+
+    name: str
+    kind: Literal["table", "step", "sink"]
+    action: PartAction
+    reason: str
+
+
+def planned_parts(
+    topology: Topology,
+    live: Inventory,
+    found: Sequence[ChangeFinding],
+    kept: Collection[str],
+    way: Way,
+) -> list[PlannedPart]:
+    """`kept`: the stores that are not recomputed."""
+    reasons = {one.subject: one.message for one in reversed(found)}
+    parts = list(_stores(topology, live, reasons, kept, way))
+    actions = {one.name: one.action for one in parts}
+    repeated = repeated_calls(topology, kept) if way == "rebuild" else ()
+    off = steps_off(topology, kept)
+    for node in all_steps(topology):
+        if node.name in actions or not node.record_function:
+            continue
+        if way == "reset" or (way == "rebuild" and node not in off):
+            calls = (
+                "makes its calls again"
+                if node.name in repeated
+                else "gets the earlier records again"
+            )
+            parts.append(PlannedPart(node.name, "step", "recompute", calls))
+        elif way == "restart" and any(actions.get(one.name) == "fill" for one in in_order([node])):
+            parts.append(PlannedPart(node.name, "step", "keep", "a backfill may call it again"))
+        else:
+            parts.append(PlannedPart(node.name, "step", "keep", "makes no call again"))
+    corrections = plan_corrections(topology, live) if way == "rebuild" else []
+    compared = {topic for one in corrections if one.earlier for topic in one.topics}
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        action, reason = _sink_action(sink, live, actions, way)
+        if action == "correct" and sink.topic.name in compared:
+            reason = "gets the rows that differ, and deletes"
+        parts.append(PlannedPart(sink.name, "sink", action, reason or reasons.get(sink.name, "")))
+    return parts + [
+        PlannedPart(name, "table", "remove", "the code no longer has it")
+        for name in sorted(live.tables - {node.name for _, node in topology.stores()})
+        if changelog_topic(live.app, name) in live.partition_counts
+    ]
+
+
+def column_warnings(
+    topology: Topology, live: Inventory, parts: Sequence[PlannedPart]
+) -> Iterator[ChangeFinding]:
+    """For the SQL sinks that get their table's rows again with another type. No target is opened."""
+    corrected = {one.name for one in parts if one.action == "correct"}
+    before, now = live.definition.stores, define(topology, {}).stores
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        if not sink.table or sink.name not in corrected or sink.info.kind != "sql":
+            continue
+        old, new = before.get(sink.table.name), now[sink.table.name]
+        if old and new.type and (first_migration(old, new) or old.type_id not in ("", new.type_id)):
+            yield ChangeFinding(
+                sink.name,
+                f"sink {sink.name} cannot start unless its SQL columns fit the new rows of {sink.table.name} ({new.type})",
+                hint="rename, add or retype the columns before this code runs, and stop the workers first"
+                " if their rows would no longer fit; or give the sink a new name= and a new SQL table",
+            )
+
+
+def _stores(
+    topology: Topology, live: Inventory, reasons: Mapping[str, str], kept: Collection[str], way: Way
+) -> Iterator[PlannedPart]:
+    before, now = live.definition, define(topology, {})
+    due, following = due_migrations(before, now), migrated_tables(topology, before, now)
+    for _, node in topology.stores():
+        is_new = changelog_topic(live.app, node.name) not in live.partition_counts
+        action: PartAction
+        if node.name not in kept:
+            action, reason = "recompute", "it is new" if is_new else f"it is part of the {way}"
+        elif is_new and (is_backfilled(node) or not live.positions):
+            origin = "its parent's rows" if node.derived_from else "the first record"
+            action, reason = "fill", f"it is new, and starts from {origin}"
+        elif node.name in due:
+            action, reason = "migrate", "its rows are converted to the new type"
+        elif node.name in following:
+            action, reason = "migrate", "it is computed again from migrated rows"
+        else:
+            action, reason = "keep", "it is new" if is_new else ""
+        yield PlannedPart(
+            node.name, "table" if node.is_table else "step", action, reasons.get(node.name, reason)
+        )
+
+
+def _sink_action(
+    sink: DeclaredSink, live: Inventory, actions: Mapping[str, PartAction], way: Way
+) -> tuple[PartAction, str]:
+    table, is_new = sink.table, sink.topic.name not in live.partition_counts
+    if table is not None:
+        if is_new and (way != "restart" or sink.topic.name in table.backfilled_outputs):
+            return "fill", "gets all rows of its table"
+        if actions.get(table.name, "keep") != "keep":
+            return "fill" if is_new else "correct", "gets all rows of its table"
+    elif way == "reset" and sink.repeats_after_reset:
+        return "correct", "gets all results again, and then needs flowlog sink resync"
+    elif is_new and way == "restart" and sink.node is not None and backfills(sink.node):
+        return "fill", "gets the earlier results"
+    return "keep", ""

@@ -1,0 +1,193 @@
+"""Reads an app's dead letters from a cluster, and appends requests to its replay log."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, Literal
+
+from msgspec import UNSET
+
+from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.client.errors import topic_not_found
+from flowlog.client.offsets import (
+    OffsetRange,
+    Partition,
+)
+from flowlog.streams.control.logs.app_logs import LetterLog
+from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput, letters_of
+from flowlog.streams.errors import StateError
+from flowlog.streams.operators.command_records import VERSION
+from flowlog.streams.ports import Admin
+from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.stored.erasures import Erasure
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.connectors import sink_group
+from flowlog.streams.topology.names import dlq_topic, name_and_version
+from flowlog.streams.topology.topology import Topology
+
+CHECK_S: Final = 0.2
+ERASED: Final = "its key was erased"
+READ_AGAIN: Final = "the app was reset, and reads the record again"
+
+
+class AppLetters:
+    """Its methods raise `ClientError` when the cluster refuses or is away."""
+
+    def __init__(
+        self, admin: Admin, app: str, topology: Topology | None, topics: Collection[str] = ()
+    ) -> None:
+        """`topics`: the dead-letter topics; by default the topology's, and `<app>-dlq`."""
+        self.app = name_and_version(app)[0]
+        known = {dlq_topic(app), *(topology.dead_letter_topics if topology else ())}
+        self.topics = sorted(set(topics) or known.intersection(admin.partition_counts()))
+        expected = (topology and topology.dead_letter_topics) or known
+        admin.refuse_hidden(() if topics else set(expected).difference(self.topics))
+        self._admin = admin
+        if missing := set(topics) - admin.describe_topics(topics).keys():
+            raise topic_not_found(min(missing), admin.partition_counts())
+        self._log = LetterLog(admin, app, refuses_hidden=True)
+        self._unread: dict[str, State] = {}
+        """Its own requests, by letter, while an open transaction before them hides them."""
+        self._unread_end = 0
+
+    def read(self, *, waits: bool = False, offsets_max: int | None = None) -> list[Letter]:
+        """All letters, oldest first.
+
+        Args:
+            waits: also those behind a transaction that is still open.
+            offsets_max: read only so many offsets from the start of each partition.
+        """
+        self._read_log()
+        parts = self._admin.partitions(self.topics)
+        ranges = self._admin.offset_ranges(parts) if waits else stable_ranges(self._admin, parts)
+        if offsets_max is not None:
+            ranges = {
+                part: OffsetRange(one.start, min(one.end, one.start + offsets_max))
+                for part, one in ranges.items()
+            }
+        return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
+
+    def of_version(self, app: str, *, waits: bool = True) -> list[Letter]:
+        """All letters that a version has written or taken over, with their inputs in that version.
+
+        A sink's letters belong to no version.
+        """
+        found = [self._log.replays.as_seen_by(app, one) for one in self.read(waits=waits)]
+        return [one for one in found if (one.app or self.app) == app and not one.sink_record]
+
+    def has_workers(self, app: str, letters: Iterable[Letter]) -> bool:
+        """Whether a worker runs that would replay one of the letters. `app`: the application id."""
+        sinks = {sink_group(self.app, one.step) for one in letters if one.sink_record}
+        return any(self._admin.members(group) for group in (app, *sorted(sinks)))
+
+    def carry(self, inputs: Mapping[str, StepInput]) -> None:
+        """Give letters, by their identities, their inputs in the next version or after a reset."""
+        if inputs:
+            self._log.append(*(Entry("refused", name, carried=x) for name, x in inputs.items()))
+
+    def ask(
+        self, letters: Sequence[Letter], state: Literal["waiting", "dropped"], note: str = ""
+    ) -> None:
+        """Ask the workers to replay the letters, or drop them."""
+        if letters:
+            part, copies = self._log.part, state == "waiting"
+            self._log.append(
+                *(
+                    Entry(state, x.identity, x.record if copies else None, note=note)
+                    for x in letters
+                )
+            )
+            self._unread_end = self._admin.end_offsets([part])[part]
+            self._unread |= {letter.identity: state for letter in letters}
+
+    def replay(self, letters: Sequence[Letter], wait_s: float) -> list[Letter]:
+        """Ask for those that can be replayed and do not wait yet; return the `outcomes` of all."""
+        self.ask([one for one in letters if not one.obstacle and one.state != "waiting"], "waiting")
+        return self.outcomes(letters, wait_s)
+
+    def outcomes(self, letters: Sequence[Letter], wait_s: float = 0.0) -> list[Letter]:
+        """The letters as they are when none waits, or when `wait_s` have passed without news."""
+        end_s = self._admin.clock.monotonic_s() + wait_s
+        while True:
+            if self._read_log():
+                end_s = self._admin.clock.monotonic_s() + wait_s
+            current = list(map(self._current, letters))
+            if (
+                all(one.state != "waiting" for one in current)
+                or self._admin.clock.monotonic_s() >= end_s
+            ):
+                return current
+            self._admin.clock.sleep(CHECK_S)
+
+    def _current(self, letter: Letter) -> Letter:
+        letter = self._log.replays.applied_to(letter)
+        if letter.identity in self._unread and not letter.is_settled:
+            return replace(letter, state=self._unread[letter.identity], note="")
+        return letter
+
+    def _read_log(self) -> bool:
+        """Whether it has grown."""
+        before = self._log.next_offset
+        if self._log.read().next_offset >= self._unread_end:
+            self._unread.clear()
+        return self._log.next_offset != before
+
+
+def open_letters(admin: Admin, app: str, topology: Topology | None) -> list[Letter]:
+    """Those that were neither replayed nor dropped."""
+    return [one for one in AppLetters(admin, app, topology).read() if not one.is_settled]
+
+
+def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, waits: bool) -> int:
+    """Drop the open letters of an erased key; return how many. `waits`: see `AppLetters.read`."""
+    erased, store = ErasedKeys(topology, {}), AppLetters(admin, topology.app, topology)
+    erased.add(request)
+    steps = {
+        (one.name, one.replay_role): one for one in all_steps(topology) if not one.written_topic
+    }
+
+    def is_erased(letter: Letter) -> bool:
+        if letter.sink_record and letter.value is None and not letter.field("omitted"):
+            return False  # The target still needs this delete.
+        given, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
+        key = letter.key if given is None or given.key is UNSET else given.key
+        step = steps.get((letter.step, given.role)) if given else None
+        return erased.erasure_of_letter(step, key, message) > 0
+
+    letters = [one for one in store.read(waits=waits) if not one.is_settled and is_erased(one)]
+    store.ask(letters, "dropped", ERASED)
+    return len(letters)
+
+
+def refuse_unsent_commands(app: str, letters: Iterable[Letter], command: str) -> None:
+    """Raises StateError, COMMANDS_UNSENT, if a reset or a rebuild may lose an open letter's commands.
+
+    Keeping such a letter would not do: its replay would add the event to the state twice.
+    """
+    if steps := {one.step for one in letters if one.input and one.input.may_owe_commands}:
+        raise StateError(
+            f"{', '.join(sorted(steps))} failed on events that may lead to commands: after a"
+            f" {command} these dead letters cannot be replayed, and old events send no commands",
+            code="COMMANDS_UNSENT",
+            hint="first have a worker replay the letters, or drop them to give up the commands",
+            try_command=f"flowlog dlq list {name_and_version(app)[0]} --step {min(steps)}",
+        )
+
+
+def read_again(letters: Iterable[Letter], starts: Mapping[Partition, int]) -> list[Letter]:
+    """The letters whose records come again when the app begins anew at these offsets.
+
+    A letter that does not name an input record counts as one of them. So does the letter of a new
+    event: it names the event's command, which may have expired, but all events are read again.
+    """
+    return [
+        one
+        for one in letters
+        if not (one.input and one.input.outlives_reset)
+        and (
+            (origin := one.origin) is None
+            or origin[2] >= starts.get(Partition(*origin[:2]), 0)
+            or (origin[0].endswith("-commands") and VERSION in dict(one.headers))
+        )
+    ]

@@ -1,0 +1,1 @@
+"""What a worker does to the app's stored state before it joins its group."""

@@ -1,0 +1,61 @@
+"""Which spelling an app's keys have; see `serdes.first_keys`.
+
+The topic `APP.key-spelling` exists if they have that of format 1. It holds for all versions of the app,
+and outlasts a reset: the app's outputs and their readers still have these keys.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from flowlog.streams.control.creating import RECHECK_AFTER_S
+from flowlog.streams.control.logs.control_log import ControlLog
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.ports import Admin
+from flowlog.streams.serdes.first_keys import TwoSpellings
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.topology import Topology
+
+log: Final = logging.getLogger("flowlog.streams.upgrade")
+
+
+def spelling_topic(app: str) -> str:
+    """The topic that exists while the app keeps the keys of format 1."""
+    return f"{name_and_version(app)[0]}.key-spelling"
+
+
+def keep_first_spelling(admin: Admin, topology: Topology) -> None:
+    """Record that the app has stored keys in format 1, if that makes a difference."""
+    if not _serdes(topology):
+        return
+    topic = spelling_topic(topology.app)
+    ControlLog(admin, topic, dict[str, str]).append({"keys": "json"})
+    log.info(
+        "%s keeps the spelling of its keys, such as JSON's quotes: see %s", topology.app, topic
+    )
+
+
+def choose_spelling(admin: Admin, topology: Topology, inventory: Inventory) -> None:
+    """Switch the app's key serdes to its spelling."""
+    topic, serdes = spelling_topic(topology.app), _serdes(topology)
+    is_first = topic in inventory.partition_counts
+    is_just_converted = any(
+        one.format > 1 and not one.at_ms for one in inventory.positions.values()
+    )
+    if serdes and is_just_converted and not is_first:
+        admin.clock.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
+        is_first = topic in admin.partition_counts()
+    for serde in serdes:
+        serde.choose(is_first=is_first)
+
+
+def _serdes(topology: Topology) -> list[TwoSpellings]:
+    nodes: list[Node] = [*all_steps(topology), *topology.global_tables]
+    nodes += (node for _, node in topology.stores())
+    holders = [*nodes, *(getattr(node, "topic", None) for node in nodes), *topology.external_topics]
+    names = "key_serde", "state_key_serde", "input_key_serde"
+    found = (getattr(holder, name, None) for holder in holders for name in names)
+    return [serde for serde in found if isinstance(serde, TwoSpellings)]

@@ -1,0 +1,105 @@
+"""What a worker does before it joins its group: bring the app's stored state up to date, and check it."""
+
+from __future__ import annotations
+
+import logging
+from itertools import chain
+from typing import Final
+
+from flowlog.streams.control.checks.lost_offsets import (
+    read_changelog_ends,
+    recover_offsets,
+    warn_of_repeated_results,
+)
+from flowlog.streams.control.checks.offset_checks import (
+    foreign_offsets,
+    report_deleted_input,
+    report_expired_deletes,
+    stranded_records,
+)
+from flowlog.streams.control.checks.returned_sinks import returned_sinks
+from flowlog.streams.control.creating import RECHECK_AFTER_S
+from flowlog.streams.control.planning.change_plan import doubts, problems
+from flowlog.streams.control.resources.inventory import Inventory, take_inventory
+from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import offsets_moved
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.topology import Topology
+
+from .key_spelling import choose_spelling, keep_first_spelling
+from .upgrade import upgrade
+
+log: Final = logging.getLogger("flowlog.streams.start")
+
+
+def check_start(admin: Admin, topology: Topology) -> Inventory:
+    """Convert state of an earlier release, recover lost offsets, and compare the app with its state.
+
+    Raises:
+        StateError, TopologyError: see `start_checks`, `offset_checks` and `upgrade`.
+        ClientError: the cluster does not respond, or refuses.
+    """
+    inventory = _inventory(admin, topology)
+    if inventory.is_resetting or inventory.lost_definitions:
+        admin.clock.sleep(RECHECK_AFTER_S)
+        inventory = _inventory(admin, topology)
+    for problem in problems(topology, inventory):  # An app that is refused changes nothing.
+        raise problem
+    checked = inventory
+    if inventory.has_first_format:
+        upgrade(admin, topology)
+        inventory = _inventory(admin, topology)
+    elif not inventory.positions and _start_without_commits(admin, topology, inventory):
+        inventory = _inventory(admin, topology)
+    for problem in chain(
+        () if inventory is checked else problems(topology, inventory),
+        foreign_offsets(admin, topology, inventory),
+        stranded_records(admin, topology, inventory),
+        returned_sinks(admin, topology, inventory),
+    ):
+        raise problem
+    _warn(admin, topology, inventory)
+    return inventory
+
+
+def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
+    app, option = topology.app, admin.settings.option
+    for doubt in doubts(topology, inventory, option):
+        log.warning("%s: %s", app, doubt)
+    report_deleted_input(admin, topology, inventory)
+    report_expired_deletes(admin, topology, inventory)
+    if inventory.unused_topics:
+        log.warning(
+            "%s: no step uses these topics any more; unless another app does, delete them:"
+            " flowlog topics delete %s%s",
+            app,
+            " ".join(inventory.unused_topics),
+            option,
+        )
+
+
+def _inventory(admin: Admin, topology: Topology) -> Inventory:
+    inventory = take_inventory(admin, topology.app, topology)
+    choose_spelling(admin, topology, inventory)
+    return inventory
+
+
+def _start_without_commits(admin: Admin, topology: Topology, inventory: Inventory) -> bool:
+    """Returns whether the app has state, and the inventory may have changed."""
+    has_offsets = bool(inventory.foreign_offsets or inventory.fresh)
+    ends = read_changelog_ends(admin, topology, inventory)
+    if not ends:
+        if not has_offsets and name_and_version(topology.app)[1] == 1:  # A rebuild repeats none.
+            warn_of_repeated_results(admin, topology, inventory)
+        return False
+    if admin.positions(topology.app):  # Another worker is writing these rows.
+        return True
+    is_first_format = not any(end.inputs for end in ends.values())
+    if is_first_format and not has_offsets:
+        message = f"{topology.app} has tables of an earlier release, but the group has no offsets"
+        raise offsets_moved(topology.app, message, topology.source_topics()[0])
+    if is_first_format:
+        keep_first_spelling(admin, topology)
+    elif not has_offsets:
+        recover_offsets(admin, topology, inventory, ends)
+    return True

@@ -1,0 +1,1 @@
+"""What a running worker keeps an eye on: the app's topics, their compaction and their retention."""
