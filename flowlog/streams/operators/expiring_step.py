@@ -112,7 +112,8 @@ class ExpiringStep(ExpiringStates, StatefulStep):
 
     def advance(self, stream_time_ms: int) -> list[Record] | None:
         results = StatefulStep.advance(self, stream_time_ms)
-        self.now_ms = stream_time_ms
+        if self.due is None:  # A state must not expire before its timers have fired.
+            self.now_ms = stream_time_ms
         return results
 
     def flush(self) -> Flushed:

@@ -39,8 +39,8 @@ class Operator:
         self.partly_late: list[Row] = []
         """Like `late`, for rows that missed only some of their windows."""
         self.due: Iterator[Any] | None = None
-        """The results that `advance` or `flush` has left for later. The task takes them in steps, with
-        commits in between, and then resets this. It does not call `advance` until then."""
+        """The work that `advance` or `flush` has left for later. The task takes it in steps, with
+        commits in between, and does not call `advance` until it is None again."""
         self.is_expiring = False
         """Whether it has deleted only some of its expired rows, so that a commit is due."""
         self.releases_updates = False
@@ -66,6 +66,14 @@ class Operator:
     def advance(self, stream_time_ms: int) -> Results | None:
         """Take the step's time; return what that makes due, if anything."""
         return None
+
+    def take_due(self, limit: int) -> Results:
+        """The results of the next step of what is `due`."""
+        assert self.due is not None, "something is due"
+        results = list(islice(self.due, limit))
+        if len(results) < limit:
+            self.due = None
+        return results
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
         """An earlier task has emitted so many results of `advance` to this time: make the rest `due`.

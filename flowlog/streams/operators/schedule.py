@@ -22,14 +22,15 @@ _STALE_ENTRIES: Final = 1_000
 class Schedule(Operator):
     """One partition of a schedule, with its own store."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, end: bytes | None = None) -> None:
+        """`end`: the store's keys from this one on are not the schedule's."""
         super().__init__()
         self._store = store
         self.urgent: list[bytes] = []
         """The keys whose held updates are due at the next commit; see `RateLimit`."""
-        self._writes = PendingWrites()
+        self.writes = PendingWrites()
         self._unwritten: dict[bytes, bytes] = {}
-        self._due_ms = {key: _unpack(stored)[0] for key, stored in store.scan(b"", None)}
+        self._due_ms = {key: _unpack(stored)[0] for key, stored in store.scan(b"", end)}
         self._heap: list[tuple[int, bytes]] = []  # with stale entries of notes that were moved
         self._rebuild_heap()
 
@@ -45,7 +46,7 @@ class Schedule(Operator):
         before_ms = self._due_ms.get(key)
         self._due_ms[key] = due_ms
         self._unwritten[key] = note
-        self._writes.put(key, pack_value(due_ms, note), due_ms, is_new=before_ms is None)
+        self.writes.put(key, pack_value(due_ms, note), due_ms, is_new=before_ms is None)
         if before_ms != due_ms:
             heappush(self._heap, (due_ms, key))
 
@@ -53,7 +54,7 @@ class Schedule(Operator):
         """Forget a key's note, if it has one."""
         due_ms = self._due_ms.pop(key, None)
         if due_ms is not None:
-            self._writes.delete(key, due_ms)
+            self.writes.delete(key, due_ms)
 
     def pop_due(self, stream_time_ms: int) -> tuple[bytes, int, bytes] | None:
         """Remove the first note that is due, by time and then by key: key, time in ms, note."""
@@ -80,13 +81,13 @@ class Schedule(Operator):
         return True
 
     def dirty_count(self) -> int:
-        return len(self._writes)
+        return len(self.writes)
 
     def flush(self) -> Flushed:
-        return self._writes.flush()
+        return self.writes.flush()
 
     def written(self, stream_time_ms: int) -> None:
-        if not self._writes:
+        if not self.writes:
             self._unwritten.clear()
         if len(self._heap) > 2 * len(self._due_ms) + _STALE_ENTRIES:
             self._rebuild_heap()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, Protocol
 
 from flowlog.streams.records import UNSET
@@ -12,6 +14,7 @@ from flowlog.streams.state.store import Store
 
 from .fold import Bind, Fold
 from .keyed_table import KeyedStates
+from .parked_records import ParkedRecords
 from .rows import LEFT, OnFailure, Record
 from .timers import StreamTimers, WallClockTimers
 
@@ -37,6 +40,7 @@ class StatefulStep(KeyedStates):
         needs_guard: bool,
         on_failure: OnFailure,
         timers: StreamTimers | None = None,
+        parked: ParkedRecords | None = None,
         wall_timers: WallClockTimers | None = None,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
@@ -47,7 +51,10 @@ class StatefulStep(KeyedStates):
         self._state = state
         self._timers = timers
         self._wall_timers = wall_timers
-        self._waiting: list[Record] = []
+        self._parked = parked
+        first, self._waiting = parked.load() if parked else ([], [])
+        self._among_timers = deque(first)
+        """The records of the last `advance` that still wait for earlier timers."""
 
     def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record] | None:
         """With timers, records wait for `advance`: its time says which timers fire among them."""
@@ -59,8 +66,28 @@ class StatefulStep(KeyedStates):
     def advance(self, stream_time_ms: int) -> list[Record] | None:
         if self._timers is None:
             return None
-        records, self._waiting = self._waiting, []
-        return self._run(self._timers.among(records, stream_time_ms))
+        self._among_timers += self._waiting
+        self._waiting = []
+        self.due = self._timers.among(self._among_timers, stream_time_ms)
+        try:
+            return self.take_due(self.step_rows)
+        except BaseException:  # A test may go on behind the record that has failed.
+            self.due, self._among_timers = None, deque()
+            raise
+
+    def take_due(self, limit: int) -> list[Record]:
+        """`limit` counts the calls of the step, whatever they return."""
+        assert self.due is not None, "something is due"
+        return self._run(islice(chain(self.due, self._end_due()), limit))
+
+    def _end_due(self) -> Iterator[Record]:
+        self.due = None
+        yield from ()
+
+    def resume_due(self, stream_time_ms: int, count: int) -> None:
+        """The timers that have fired are gone from the schedule."""
+        if self._timers is not None:
+            self.due = self._timers.among(self._among_timers, stream_time_ms)
 
     def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[list[Record]]:
         if self._wall_timers is not None:
@@ -99,9 +126,21 @@ class StatefulStep(KeyedStates):
 
     def flush(self) -> Flushed:
         """What the commit writes; states are never emitted."""
+        results: list[Any] = []
+        if self._parked is not None and not self._parked.replace(self._among_timers, self._waiting):
+            results = self._finish_timers()
+            self._parked.replace((), ())
         flushed = super().flush()
-        flushed.updates.clear()
+        flushed.updates[:] = results
         return flushed
+
+    def _finish_timers(self) -> list[Record]:
+        """Records that cannot be stored must be processed before the commit, and so must their timers."""
+        assert self._timers is not None, "only timers make records wait"
+        assert self.due is not None, "otherwise `advance` has taken the records"
+        records, self._waiting, due, self.due = deque(self._waiting), [], self.due, None
+        later_ms = max((record[4] for record in records), default=-1)
+        return self._run(chain(due, self._timers.among(records, later_ms)))
 
     def _remember(self, entry: Entry, before: Any, after: Any, timestamp_ms: int) -> None:
         if after is before and (after is None or self._serde.is_immutable):

@@ -10,6 +10,7 @@ timers wait for the records from before their time, or any downtime would raise 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -98,10 +99,11 @@ class StreamTimers(_Clock):
         """Told of records that are older than a timer that has fired for their key."""
         self._fired_ms: dict[bytes, int] = {}
 
-    def among(self, records: Iterable[Record], stream_time_ms: int) -> Iterator[Record]:
-        """The records, each after the timers that its time makes due. Call the step one by one."""
+    def among(self, records: deque[Record], stream_time_ms: int) -> Iterator[Record]:
+        """Take the records, each after the timers that its time makes due. Call the step one by one."""
         pop_due = self.schedule.pop_due
-        for record in records:
+        while records:
+            record = records[0]
             key, timestamp_ms, now_ms = record[0], record[2], min(record[4], stream_time_ms)
             yield from self._fire(pop_due, now_ms)
             self._now_ms = max(self._now_ms, now_ms)
@@ -111,7 +113,7 @@ class StreamTimers(_Clock):
                 yield from self._fire(partial(self.schedule.pop_due_of, own), timestamp_ms)
             if key in self._fired_ms and timestamp_ms < (fired_ms := self._fired_ms[key]):
                 self.on_late([(key, None, timestamp_ms, None, fired_ms)])
-            yield record
+            yield records.popleft()
             yield from self._fire(pop_due, now_ms)
         yield from self._fire(pop_due, stream_time_ms)
         self._now_ms = max(self._now_ms, stream_time_ms)

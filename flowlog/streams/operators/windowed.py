@@ -88,7 +88,7 @@ class WindowedFold(Operator):
     # Emitting
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
-        if self._emit.when is When.CLOSE:
+        if self._emit.when is When.CLOSE and count:
             self.due = islice(self._final_updates(stream_time_ms), count, None)
 
     def _final_updates(self, stream_time_ms: int) -> Iterator[Update]:

@@ -29,6 +29,8 @@ ALSO_BY_DEFAULT = {
     "stream_joins-repartition-backlog",
     "totals-crash-backlog",
 }
+ONLY_WITHIN_A_BURST = {"parked record", "unanswered"}
+"""No store has these rows at rest; tests/streams/runtime/jobs kills workers while they exist."""
 WITHOUT_STORE = {"FrameStep"}
 
 
@@ -115,4 +117,4 @@ def test_each_kind_of_window_has_a_case_for_each_emit_with_and_without_by():
 def test_each_declared_kind_of_row_is_stored_in_some_case():
     declared = {kind.name for _, node, _ in built_stores() for kind in node.layout.kinds}
     seen = set().union(*(undisturbed(case, 0, False)[1] for case in CASES.values()))
-    assert declared - seen == set()
+    assert declared - seen == ONLY_WITHIN_A_BURST

@@ -77,11 +77,11 @@ else:
     app.table(by_second, name="closed", window=fl.tumbling("10s"), emit="close")(add).to("closed")
 
 if STALL:
+    from flowlog.streams.control.erasure_log import ErasureLog
     from flowlog.streams.runtime.backfiller import Backfiller
     from flowlog.streams.runtime.history_watch import HistoryWatch
     from flowlog.streams.runtime.row_walker import RowWalker
 
-    from flowlog.streams.control.erasure_log import ErasureLog
     from flowlog.streams.runtime.tasks import stored_rows
 
 if STALL == "middle":  # Each job does one small batch. An erasure waits for the walks by itself.

@@ -16,6 +16,7 @@ from flowlog.streams.connectors.postponing import PostponingWriter, RowConflictE
 from flowlog.streams.connectors.protocols import BadRowError, SinkBatch, SinkRow, SinkWriter
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.resources.sink_starts import read_sink_commits
+from flowlog.streams.state.stored_message import StoredMessage
 from flowlog.streams.stored.sink_positions import SinkCommit
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.names import application_id
@@ -35,44 +36,11 @@ _PAUSE_FACTOR: Final = 4
 """Retries take at most a fifth of the sink's time."""
 
 
-class _PostponedMessage(msgspec.Struct, array_like=True):
-    """A message of the sink's topic. Its MessagePack form is a stored format."""
-
-    place: tuple[str, int, int]
-    key_bytes: bytes
-    value_bytes: bytes | None
-    time: tuple[int, int]
-    header_pairs: list[tuple[str, bytes | None]]
-
-    def topic(self) -> str:
-        return self.place[0]
-
-    def partition(self) -> int:
-        return self.place[1]
-
-    def offset(self) -> int:
-        return self.place[2]
-
-    def key(self) -> bytes:
-        return self.key_bytes
-
-    def value(self) -> bytes | None:
-        return self.value_bytes
-
-    def timestamp(self) -> tuple[int, int]:
-        return self.time
-
-    def headers(self) -> list[tuple[str, bytes | None]]:
-        return self.header_pairs
-
-
-_message_of: Final = msgspec.msgpack.Decoder(_PostponedMessage).decode
+_message_of: Final = msgspec.msgpack.Decoder(StoredMessage).decode
 
 
 def _record_of(one: Any) -> bytes:
-    place, headers = (one.topic(), one.partition(), one.offset()), list(one.headers() or ())
-    message = _PostponedMessage(place, one.key(), one.value(), one.timestamp(), headers)
-    return msgspec.msgpack.encode(message)
+    return msgspec.msgpack.encode(StoredMessage.of(one))
 
 
 class PostponedRows:

@@ -1,4 +1,4 @@
-"""Emits results that fall due together in bounded steps: closed windows, or the rows that refer to one row.
+"""Emits results that fall due together in bounded steps: closed windows, timers, the rows of one parent.
 
 A step emits the first of them at once; see `Operator.due`. Until it has emitted the rest, its task takes no
 input and its time stands still, also for the later steps and tasks, so the results are the same as if all had
@@ -41,7 +41,7 @@ class DueShare(Share):
     def start(self) -> None:
         for stage in self.task.pipeline.operator_stages:
             stage.on_due = self.follow
-            if (last := self._last.get(stage.node.name)) and last.count:
+            if last := self._last.get(stage.node.name):
                 stage.resume_due(last.until_ms, last.count)
         self._last = {}
         self.follow()

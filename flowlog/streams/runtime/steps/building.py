@@ -51,6 +51,7 @@ class OperatorStages:
             pulse=around.pulse,
             wall_clock=around.wall_clock,
             expects_records=expects_records,
+            may_split_causes=lambda: not pipeline.numbers_ids,
             partition_of=pipeline.writer.partition_of,
             is_repartitioned=bool(around.topology.placement.number),
             stores=pipeline.stores,

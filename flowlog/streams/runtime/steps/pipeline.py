@@ -329,6 +329,11 @@ class Pipeline:
         """A context for a step that runs on the task thread."""
         return self._ids_of(step).context(key_serde, partial(self.writer.send, step))
 
+    @property
+    def numbers_ids(self) -> bool:
+        """See `RecordIds.is_numbered`."""
+        return any(ids.is_numbered for ids in self._ids.values())
+
     def command_senders(self) -> list[str]:
         """See `TaskPosition.command_senders`."""
         return [step.name for step, ids in self._ids.items() if ids.has_repeatable_commands]

@@ -135,14 +135,16 @@ class OperatorStage:
         self._due_until_ms, self._due_count = self.now_ms, count
         self.on_due()
 
+    def _end_due(self) -> None:
+        self._advanced_ms = self._due_until_ms
+        self.on_due()
+
     def emit_due(self, limit: int) -> None:
-        """Pass on at most so many of the results that its operator has left for later."""
-        assert self.operator.due is not None, self.node.name
-        results = list(islice(self.operator.due, limit))
+        """Take a step of the work that its operator has left for later, and pass on the results."""
+        results = self.operator.take_due(limit)
         self._due_count += len(results)
-        if len(results) < limit:
-            self.operator.due, self._advanced_ms = None, self._due_until_ms
-            self.on_due()
+        if self.operator.due is None:
+            self._end_due()
         if results:
             self._then(results)
 
@@ -221,6 +223,8 @@ class OperatorStage:
             raise
         if self.operator.due is not None and not had_due:
             self._begin_due(0)
+        elif had_due and self.operator.due is None:
+            self._end_due()
         if flushed.changes:
             self._row_bytes = row_bytes(flushed.changes)
         flushed.changes += self._erased.changes

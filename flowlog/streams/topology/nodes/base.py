@@ -17,6 +17,7 @@ from flowlog.streams.functions import Form, Function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table
+from flowlog.streams.operators.parked_records import PARKED
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.timers import key_of_timer
 from flowlog.streams.records import UNSET
@@ -26,7 +27,7 @@ from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import unpack_value
-from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout, row_per_key
+from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.migrations import StateMigration, chained
@@ -641,7 +642,10 @@ class ScheduleNode(SideStoreNode):
     def declare_rows(self) -> StoreLayout:
         if self.served_step.folds:
             return row_per_key(Expiry.WHEN_DUE)
-        return StoreLayout(RowKind("timer", key_of_timer, Expiry.WHEN_DUE))
+        return StoreLayout(
+            RowKind("timer", key_of_timer, Expiry.WHEN_DUE, end=PARKED),
+            others=(RowKind("parked record", PARTITION, Expiry.WHEN_DUE, PARKED),),
+        )
 
     def build(self, context: StepContext) -> Schedule:
-        return Schedule(context.stores[self.name])
+        return Schedule(context.stores[self.name], self.layout.main.end)

@@ -14,12 +14,14 @@ from flowlog.streams.functions import Form, Function, Parameter
 from flowlog.streams.operators.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.fold import Bind
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
+from flowlog.streams.operators.parked_records import ParkedRecords
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.operators.stateful_step import StatefulStep
 from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTimers
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
@@ -117,7 +119,7 @@ class StatefulNode(FunctionNode, UserStateNode):
             check=check,
             resource=context.resource,
         )
-        call, timers, wall_timers = inject(self.function), None, None
+        call, timers, parked, wall_timers = inject(self.function), None, None, None
         if self.schedule is not None:
             timers = StreamTimers(
                 self.name,
@@ -126,6 +128,12 @@ class StatefulNode(FunctionNode, UserStateNode):
                 stream_time_ms=context.now_ms,
             )
             timers.on_late = LateWarning(self.name, context.partition, AFTER_TIMER)
+            [parent] = self.parents
+            serde = parent.value_serde and with_round_trips(
+                parent.value_serde, "value", parent.name
+            )
+            store = context.stores[self.schedule.name]
+            parked = ParkedRecords(store, timers.schedule.writes, serde, context.may_split_causes)
         if self.wall_schedule is not None:
             schedule = context.operator_of(self.wall_schedule, Schedule)
             wall_timers = WallClockTimers(self.name, schedule, self.wall_timers, context.wall_clock)
@@ -145,6 +153,7 @@ class StatefulNode(FunctionNode, UserStateNode):
             needs_guard=self.needs_guard(context),
             on_failure=context.on_failure,
             timers=timers,
+            parked=parked,
             wall_timers=wall_timers,
             cache_entries=context.cache_entries,
         )

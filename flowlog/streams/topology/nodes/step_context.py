@@ -42,6 +42,7 @@ class StepContext:
     now_ms: the step's time as of the last commit; -1 before any record.
     goes_on: whether the step goes on after a record has failed.
     expects_records: whether records in flight may still need the current rows of the task's tables.
+    may_split_causes: whether a commit may come between the results of one record; `ctx.id` may count them.
     partition_of: returns the partition of a key in a topic.
     is_repartitioned: whether `flowlog app repartition` may have moved keys.
     new_ctx: makes an `fl.Ctx` that shows keys of this serde.
@@ -69,6 +70,7 @@ class StepContext:
     keyring: Callable[[str, str], Keyring]
     operators: Callable[[OperatorNode], Operator]
     is_repartitioned: bool = False
+    may_split_causes: Callable[[], bool] = lambda: True
 
     def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:
         """The operator of another step or store of the task, which must be of this kind."""

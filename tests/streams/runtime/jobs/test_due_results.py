@@ -146,6 +146,42 @@ def test_the_rows_of_changed_parents_are_answered_in_steps(kills, monkeypatch):
     assert death_count > 3 or not kills
 
 
+def alarms(kind):
+    """A key is silent 5 s after its last record. The last kind has records that cannot be parked."""
+    app = fl.App("app", partitions=1)
+    numbers = app.topic("in", key=str, value=int)
+    if kind == "without a type":
+        numbers = numbers.map(lambda n: n, name="untyped")
+
+    @app.stream(numbers, to="out", **({"ttl": "10s"} if kind == "with a ttl" else {}))
+    def watch(n: int, ctx: fl.Ctx, seen: fl.State[int]) -> int:
+        seen.value = (seen.value or 0) + n
+        ctx.timer("silent", after="5s")
+        return seen.value
+
+    @watch.on_timer("silent")
+    def silent(seen: fl.State[int]) -> int:
+        return -seen.value
+
+    regrouped = watch.group_by(one_group, name="all")
+    regrouped.count(name="there", window=fl.tumbling("1s"), emit="close").to("out-there")
+    return app
+
+
+@pytest.mark.parametrize("kills", [False, True])
+@pytest.mark.parametrize("kind", ["plain", "with a ttl", "without a type"])
+def test_timers_fire_in_steps_and_before_the_records_that_wait(kind, kills, monkeypatch):
+    rows = [(key, 1_000 + at) for at, key in enumerate(KEYS)]
+    later = [(b"k8", 60_000), (b"k0", 60_001), (b"k1", 120_000)]
+    batches = [[("in", (key, b"1", ms, None, None)) for key, ms in one] for one in (rows, later)]
+    at_once, _ = run(alarms(kind), batches)
+    assert [int(n) < 0 for _, n in at_once["out"][9:19]] == [True] * 9 + [False]
+    small_steps(monkeypatch)
+    in_steps, death_count = run(alarms(kind), batches, kills=kills)
+    assert in_steps == at_once
+    assert death_count > 3 or not kills or kind == "without a type"
+
+
 @pytest.fixture
 def interrupted(monkeypatch):
     """An app that was stopped while it closed windows."""

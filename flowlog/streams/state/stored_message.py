@@ -1,0 +1,44 @@
+"""A copy of a topic's message, for records that are kept until they can be processed."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+import msgspec
+
+
+class StoredMessage(msgspec.Struct, array_like=True):
+    """It has the methods of a client's message. Its MessagePack form is a stored format."""
+
+    place: tuple[str, int, int]
+    key_bytes: bytes | None
+    value_bytes: bytes | None
+    time: tuple[int, int]
+    header_pairs: list[tuple[str, bytes | None]]
+
+    @classmethod
+    def of(cls, one: Any, *more: Any) -> Self:
+        """`more`: the fields of a subclass."""
+        place, headers = (one.topic(), one.partition(), one.offset()), list(one.headers() or ())
+        return cls(place, one.key(), one.value(), one.timestamp(), headers, *more)
+
+    def topic(self) -> str:
+        return self.place[0]
+
+    def partition(self) -> int:
+        return self.place[1]
+
+    def offset(self) -> int:
+        return self.place[2]
+
+    def key(self) -> bytes | None:
+        return self.key_bytes
+
+    def value(self) -> bytes | None:
+        return self.value_bytes
+
+    def timestamp(self) -> tuple[int, int]:
+        return self.time
+
+    def headers(self) -> list[tuple[str, bytes | None]]:
+        return self.header_pairs
