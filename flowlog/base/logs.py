@@ -12,6 +12,8 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
+import shlex
 import sys
 import threading
 import time
@@ -29,6 +31,27 @@ RARELY: Final = {"alike_max": 1}
 FORMAT_VARIABLE: Final = "FLOWLOG_LOG_FORMAT"
 _OWN_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime", *RARELY}
 _CONTINUED: Final = "\n    "
+_APP_IN_COMMAND: Final = re.compile(r"(\bflowlog(?: [a-z-]+){1,2}) APP\b")
+_APP_EXPLAINED: Final = re.compile(r"[.;] APP is the app's (?:code|file or module)")
+_app_argument = ""
+
+
+def set_app_argument(app: str) -> None:
+    """Tell this process how the command line has named the app's code; "" if it has not."""
+    global _app_argument
+    _app_argument = app and escaped(shlex.quote(app))
+
+
+def with_app_argument(text: str) -> str:
+    """Put the app's file or module in place of APP in suggested commands, if it is known.
+
+    The code that writes a hint does not know the file. `say` and the log's formatters call this.
+    """
+    if not _app_argument or " APP" not in text:
+        return text
+    return _APP_IN_COMMAND.sub(
+        lambda found: f"{found[1]} {_app_argument}", _APP_EXPLAINED.sub("", text)
+    )
 
 
 def escaped(text: str, *, keep: str = "") -> str:
@@ -74,7 +97,9 @@ def is_json() -> bool:
 
 def say(text: str, *, level: int = logging.INFO, to: TextIO | None = None, **fields: str) -> None:
     """Write a line that no log level hides, to standard error unless given. `fields` are for JSON."""
+    text = with_app_argument(text)
     if is_json():
+        fields = {name: with_app_argument(value) for name, value in fields.items()}
         text = _json_line(logging.LogRecord("flowlog", level, "", 0, "", (), None), text, fields)
     _write(text, to or sys.stderr)
 
@@ -119,7 +144,7 @@ class LineFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         if _is_ours(record):
-            record.message = escaped(_message(record))
+            record.message = escaped(with_app_argument(_message(record)))
         else:  # an app may log several lines on purpose
             record.message = _indented(record.message)
         return super().formatMessage(record)
@@ -153,7 +178,7 @@ class JsonFormatter(logging.Formatter):
                         "trace_id": f"{span.trace_id:032x}",
                         "span_id": f"{span.span_id:016x}",
                     }
-        message = _message(record) if _is_ours(record) else record.getMessage()
+        message = with_app_argument(_message(record)) if _is_ours(record) else record.getMessage()
         return _json_line(record, message, fields)
 
 

@@ -232,7 +232,7 @@ def reset_command(
     if erased := erasure_warning(facts):
         chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")
     for note in connector_notes(plan, inventory.partition_counts):
-        chosen.note(note.replace(" APP", f" {app}") if topology else note)
+        chosen.note(note)
     for one in advised_findings(topology, inventory) if topology else ():
         if one.recomputes and not one.command.startswith("flowlog app reset"):
             chosen.note(f"{one.message}. That needs no reset: {one.hint}")

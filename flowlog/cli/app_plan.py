@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Any
 
 import click
 
+from flowlog.base.logs import with_app_argument
 from flowlog.errors import ConfigError
 from flowlog.streams.control.change_survey import survey_change
 from flowlog.streams.control.matches import with_current_matches
@@ -42,7 +42,7 @@ def plan_command(app: str, strict: bool) -> ExitCode:
     plan = survey_change(admin, topology)
 
     def completed(command: str) -> str:
-        return chosen.completed(command.replace(" APP", f" {shlex.quote(app)}"))
+        return chosen.completed(with_app_argument(command))
 
     document: dict[str, Any] = {
         "app": topology.app,

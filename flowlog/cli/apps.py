@@ -13,6 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from flowlog.base.logs import set_app_argument
 from flowlog.base.text_files import user_path
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
@@ -79,7 +80,7 @@ def require_code(app: str) -> None:
 
 
 def load_app(text: str) -> Any:
-    """Import the module and return its app.
+    """Import the module and return its app. From now on, hints say `text` in place of APP.
 
     Raises:
         FlowlogError: APP_NOT_FOUND (no such module or attribute, or it is not an app), APP_FAILED
@@ -87,7 +88,9 @@ def load_app(text: str) -> Any:
     """
     target = parse_target(text)
     module = _import(target)
-    return _pick(module, target)
+    app = _pick(module, target)
+    set_app_argument(text)
+    return app
 
 
 def load_app_with_login(text: str) -> Any:

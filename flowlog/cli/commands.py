@@ -10,7 +10,7 @@ argparse lacks lazy groups, shell completion and environment variables.
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, Final
@@ -87,12 +87,18 @@ class Group(click.Group):
     connects = True
 
     def __init__(
-        self, *args: Any, lazy: Mapping[str, tuple[str, str]] | None = None, **kwargs: Any
+        self,
+        *args: Any,
+        lazy: Mapping[str, tuple[str, str]] | None = None,
+        sections: Mapping[str, Collection[str]] | None = None,
+        **kwargs: Any,
     ) -> None:
+        """`sections` sorts all commands under headings in the help."""
         kwargs.setdefault("context_settings", HELP_NAMES)
         kwargs.setdefault("subcommand_metavar", "COMMAND [ARGS]...")
         super().__init__(*args, **kwargs)
         self._lazy = dict(lazy or {})
+        self._sections = sections
         self.params.extend(options.file_options() if self.connects else ())
         self.params.extend(_common(connects=self.connects, prints=True))
 
@@ -119,14 +125,16 @@ class Group(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """As click's, but without importing the commands for their help lines."""
-        rows = []
-        for name in self.list_commands(ctx):
-            if name in self._lazy:
-                rows.append((name, self._lazy[name][1]))
-            else:
-                rows.append((name, self.commands[name].get_short_help_str(limit=80)))
-        with formatter.section("Commands"):
-            formatter.write_dl(rows)
+        all_names = self.list_commands(ctx)
+        width = max(map(len, all_names), default=0)
+        for heading, names in (self._sections or {"Commands": all_names}).items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), self._help_line(name)) for name in names])
+
+    def _help_line(self, name: str) -> str:
+        if name in self._lazy:
+            return self._lazy[name][1]
+        return self.commands[name].get_short_help_str(limit=80)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         _format_options(self, ctx, formatter)

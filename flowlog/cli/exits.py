@@ -95,7 +95,7 @@ def report(
     if with_traceback:
         stream.write(escaped("".join(traceback.format_exception(error)), keep="\t\n"))
     for line in error_lines(error):
-        print(line, file=stream)
+        say(line, to=stream)
     # Only for a person: scripts and logs get the error's own lines.
     if isinstance(error, FlowlogError) and error.code not in _SELF_EXPLAINING and stream.isatty():
         print(f"help: flowlog errors {escaped(error.code)}", file=stream)

@@ -8,84 +8,115 @@ from typing import Final
 import click
 
 import flowlog
+from flowlog.base.logs import set_app_argument
 from flowlog.errors import FlowlogError
 
 from . import options
 from .commands import Group
 from .exits import ExitCode, close_standard_output, exit_code, first_cause, report
 
-COMMANDS: Final = {
-    "dev": (
-        "flowlog.cli.dev",
-        "Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.",
-    ),
-    "demo": (
-        "flowlog.cli.demo",
-        "Watch a month of real flights being counted by a Python function.",
-    ),
-    "init": (
-        "flowlog.cli.init",
-        "Write a flowlog.toml; with --secure, all that a secured cluster needs.",
-    ),
-    "broker": ("flowlog.cli.broker", "Run a broker until SIGTERM or Ctrl-C."),
-    "worker": (
-        "flowlog.cli.worker",
-        "Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C.",
-    ),
-    "console": (
-        "flowlog.cli.console",
-        "Serve the web console for a cluster until SIGTERM or Ctrl-C.",
-    ),
-    "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
-    "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
-    "source": ("flowlog.cli.source", "Resync or remove an app's source."),
-    "sink": ("flowlog.cli.sink", "Resync or remove an app's sink."),
-    "doctor": (
-        "flowlog.cli.doctor.command",
-        "Check the installation, the connection, the cluster and APP, and say what to do.",
-    ),
-    "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),
-    "cluster": (
-        "flowlog.cli.cluster",
-        "Inspect brokers, and move leaders and partitions between them.",
-    ),
-    "produce": (
-        "flowlog.cli.produce",
-        "Write lines of FILE or standard input to TOPIC as records.",
-    ),
-    "consume": (
-        "flowlog.cli.consume",
-        "Print records as they arrive, starting at the end by default.",
-    ),
-    "export": (
-        "flowlog.cli.export",
-        "Write a topic or a table to a CSV, JSON Lines or Parquet file.",
-    ),
-    "sql": ("flowlog.cli.sql.command", "Query topics and the tables of apps with SQL."),
-    "groups": (
-        "flowlog.cli.groups",
-        "Inspect consumer and share groups and their lag, and reset offsets.",
-    ),
-    "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
-    "users": ("flowlog.cli.users", "List, add and remove SCRAM users, and change their passwords."),
-    "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs, also for apps and tables."),
-    "quotas": ("flowlog.cli.quotas", "List, set and remove the rate limits of clients."),
-    "backup": ("flowlog.cli.backup", "Back up a running cluster to TARGET, a folder or S3."),
-    "backups": ("flowlog.cli.backups", "List, verify and prune the backups in a folder or on S3."),
-    "restore": ("flowlog.cli.restore", "Make the data directory of a first broker from a backup."),
-    "state": ("flowlog.cli.state", "Query a running app's tables."),
-    "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
-    "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),
-    "topology": ("flowlog.cli.topology", "Show an app's graph without connecting anywhere."),
-    "monitoring": (
-        "flowlog.cli.monitoring.command",
-        "Print alert rules for Prometheus, or a dashboard for Grafana.",
-    ),
-    "errors": ("flowlog.cli.errors", "Explain an error code, or list all codes."),
+SECTIONS: Final = {
+    "Get started": {
+        "demo": (
+            "flowlog.cli.demo",
+            "Watch a month of real flights being counted by a Python function.",
+        ),
+        "dev": (
+            "flowlog.cli.dev",
+            "Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.",
+        ),
+        "init": (
+            "flowlog.cli.init",
+            "Write a flowlog.toml; with --secure, all that a secured cluster needs.",
+        ),
+    },
+    "Run": {
+        "broker": ("flowlog.cli.broker", "Run a broker until SIGTERM or Ctrl-C."),
+        "worker": (
+            "flowlog.cli.worker",
+            "Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C.",
+        ),
+        "console": (
+            "flowlog.cli.console",
+            "Serve the web console for a cluster until SIGTERM or Ctrl-C.",
+        ),
+    },
+    "Work with apps": {
+        "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
+        "state": ("flowlog.cli.state", "Query a running app's tables."),
+        "topology": ("flowlog.cli.topology", "Show an app's graph without connecting anywhere."),
+        "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
+        "source": ("flowlog.cli.source", "Resync or remove an app's source."),
+        "sink": ("flowlog.cli.sink", "Resync or remove an app's sink."),
+    },
+    "Read and write data": {
+        "produce": (
+            "flowlog.cli.produce",
+            "Write lines of FILE or standard input to TOPIC as records.",
+        ),
+        "consume": (
+            "flowlog.cli.consume",
+            "Print records as they arrive, starting at the end by default.",
+        ),
+        "sql": ("flowlog.cli.sql.command", "Query topics and the tables of apps with SQL."),
+        "export": (
+            "flowlog.cli.export",
+            "Write a topic or a table to a CSV, JSON Lines or Parquet file.",
+        ),
+    },
+    "Manage a cluster": {
+        "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),
+        "groups": (
+            "flowlog.cli.groups",
+            "Inspect consumer and share groups and their lag, and reset offsets.",
+        ),
+        "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
+        "cluster": (
+            "flowlog.cli.cluster",
+            "Inspect brokers, and move leaders and partitions between them.",
+        ),
+        "backup": ("flowlog.cli.backup", "Back up a running cluster to TARGET, a folder or S3."),
+        "backups": (
+            "flowlog.cli.backups",
+            "List, verify and prune the backups in a folder or on S3.",
+        ),
+        "restore": (
+            "flowlog.cli.restore",
+            "Make the data directory of a first broker from a backup.",
+        ),
+    },
+    "Control access": {
+        "users": (
+            "flowlog.cli.users",
+            "List, add and remove SCRAM users, and change their passwords.",
+        ),
+        "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs, also for apps and tables."),
+        "quotas": ("flowlog.cli.quotas", "List, set and remove the rate limits of clients."),
+    },
+    "Diagnose and measure": {
+        "doctor": (
+            "flowlog.cli.doctor.command",
+            "Check the installation, the connection, the cluster and APP, and say what to do.",
+        ),
+        "errors": ("flowlog.cli.errors", "Explain an error code, or list all codes."),
+        "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),
+        "monitoring": (
+            "flowlog.cli.monitoring.command",
+            "Print alert rules for Prometheus, or a dashboard for Grafana.",
+        ),
+        "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
+    },
 }
+"""Under each heading of the help: the commands, each with its module and its line of help."""
+COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 
 
-@click.group(cls=Group, lazy=COMMANDS, epilog="Works with any Kafka broker, not only flowlog's.")
+@click.group(
+    cls=Group,
+    lazy=COMMANDS,
+    sections=SECTIONS,
+    epilog="Works with any Kafka broker, not only flowlog's.",
+)
 @click.version_option(flowlog.__version__, prog_name="flowlog", message="%(prog)s %(version)s")
 def cli() -> None:
     """Stream processing in Python with a built-in broker that speaks the Kafka protocol."""
@@ -94,6 +125,7 @@ def cli() -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Run one command; return its exit code."""
     chosen = options.Options()
+    set_app_argument("")
     try:
         result = cli.main(arguments, prog_name="flowlog", standalone_mode=False, obj=chosen)
         sys.stdout.flush()

@@ -18,7 +18,7 @@ from flowlog.web.client import open_request, with_scheme
 from . import options
 from .commands import Group
 from .output import Column, emit
-from .text import to_json
+from .text import local_time, to_json
 
 _RESPONSE_LIMIT_BYTES = 256 * 1024 * 1024
 DEFAULT_WORKER: Final = "127.0.0.1:6066"
@@ -35,6 +35,7 @@ COLUMNS: Final = (
     *("place", "key", "key_base64", "start", "end", "version", "id", "value", "value_base64"),
     *("timestamp", "closed", "partition"),
 )
+_TIME_COLUMNS: Final = ("start", "end", "timestamp")
 _WITH_COLUMNS: Final = ("table", "wide", "csv")
 
 Parse = Callable[[bytes], Any]
@@ -158,6 +159,7 @@ def scan_command(
     """Print the entries of TABLE from all workers, one JSON object a line.
 
     With -o table or -o csv they are in columns; CSV has one for each field of the values.
+    A table shows times as local dates, and -o wide adds their milliseconds.
     """
     path = f"/v1/tables/{quote(table, safe='')}"
     _print_entries(http, table, path, _query(rows, stale_ok, wait), limit, wants_all)
@@ -369,9 +371,15 @@ def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
 
 def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
     """In CSV, a value's fields have a column each. In a table, they are one cell of JSON."""
+    output = options.current().output
     names = [name for name in COLUMNS if any(name in entry for entry in entries)]
-    rows = [{name: entry.get(name) for name in names} for entry in entries]
-    if options.current().output == "csv" and any(type(row.get("value")) is dict for row in rows):
+    rows: list[dict[str, Any]] = [{name: entry.get(name) for name in names} for entry in entries]
+    if output != "csv":
+        for row in rows:
+            for name in _TIME_COLUMNS:
+                if isinstance(row.get(name), int):
+                    row[name] = local_time(row[name], exact=output == "wide")
+    elif any(type(row.get("value")) is dict for row in rows):
         from flowlog.frames.published import SourceTypes
 
         from .export_rows import column_texts, entry_rows

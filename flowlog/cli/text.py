@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from datetime import datetime
 from typing import Final
 
 from flowlog.base.logs import escaped, shortened
@@ -46,6 +47,18 @@ def short_time(seconds: float) -> str:
         if value < 1:
             value, unit = value * 1000, smaller
     return f"{value:.1f}{unit}" if value < 10 else f"{value:.0f}{unit}"
+
+
+def local_time(time_ms: int, *, exact: bool = False) -> str:
+    """2025-03-03 09:05:00 in the local zone, as in the console; `exact` adds the milliseconds.
+
+    A time before 1970 or after the year 9999 stays a number.
+    """
+    if time_ms >= 0:
+        with suppress(ValueError, OverflowError, OSError):
+            text = f"{datetime.fromtimestamp(time_ms // 1000):%Y-%m-%d %H:%M:%S}"
+            return f"{text}.{time_ms % 1000:03}" if exact else text
+    return str(time_ms)
 
 
 def printable(text: str) -> str:

@@ -22,7 +22,6 @@ from flowlog.config.sections import (
     WorkerSettings,
     worker_settings,
 )
-from flowlog.errors import FlowlogError
 from flowlog.web.server import parse_http
 
 from . import options
@@ -106,12 +105,8 @@ def _run_one(app: str, own: WorkerSettings) -> int:
     from flowlog.running.workers import new_worker
 
     worker = new_worker(loaded, settings, own)
-    try:
-        with stop_event() as stop:
-            worker.run(stop)
-    except FlowlogError as error:  # only the CLI knows the app's path
-        error.try_command = error.try_command.replace(" APP", f" {app}")
-        raise
+    with stop_event() as stop:
+        worker.run(stop)
     return ExitCode.OK
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -33,6 +34,14 @@ def test_every_command_and_sub_command_has_help(name: str, run: Run) -> None:
     for sub_name, sub in getattr(command, "commands", {}).items():
         assert sub.help, f"{name} {sub_name} has no help"
         assert run(name, sub_name, "--help")[0] == 0
+
+
+def test_help_lists_each_command_once_under_a_heading(run: Run) -> None:
+    out = run("--help")[1]
+    listed = out[out.index("\nGet started:\n") : out.index("Works with any")]
+    assert re.findall(r"^  (\w+)  ", listed, re.MULTILINE) == list(COMMANDS)
+    assert re.search(r"^Control access:\n  users ", listed, re.MULTILINE)
+    assert "\nCommands:\n" in run("topics", "--help")[1]
 
 
 def test_help_imports_no_command_and_no_client_library() -> None:

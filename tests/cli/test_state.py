@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+import time
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -17,7 +18,16 @@ from flowlog.errors import FlowlogError
 
 Run = Callable[..., tuple[int, str, str]]
 
+WINDOW = {
+    "key": "a",
+    "start": 1740992400000,
+    "end": 2**63 - 1,
+    "value": 5,
+    "timestamp": 1740994800007,
+}
 ANSWERS: dict[str, tuple[int, Any]] = {
+    "/v1/tables/hours?wait=5s&limit=100": (200, {"entries": [WINDOW], "next": None}),
+    "/v1/tables/hours/a?wait=5s": (200, {"key": "a", "windows": [WINDOW]}),
     "/v1/tables": (
         200,
         {"tables": [{"name": "counts", "partitions": [0, 2], "partition_count": 4}]},
@@ -108,6 +118,29 @@ def test_entries_can_be_in_columns(
     common = ("-o", output, "--http", http)
     assert run("state", "scan", "counts", "--prefix", "a", "--all", *common) == (0, scanned, "")
     assert run("state", "get", "counts", "=1", *common) == (0, got, "")
+
+
+@pytest.fixture
+def two_hours_east():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "EET-2")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.parametrize("query", [("scan", "hours"), ("get", "hours", "a")])
+@pytest.mark.parametrize(
+    ("output", "row"),
+    [
+        ("table", f"2025-03-03 11:00:00  {2**63 - 1}  5      2025-03-03 11:40:00\n"),
+        ("wide", f"2025-03-03 11:00:00.000  {2**63 - 1}  5      2025-03-03 11:40:00.007\n"),
+        ("csv", f"a,1740992400000,{2**63 - 1},5,1740994800007\n"),
+        ("jsonl", json.dumps(WINDOW)),
+    ],
+)
+def test_only_tables_show_times_as_local_dates(run, http, two_hours_east, query, output, row):
+    assert row in run("state", *query, "-o", output, "--http", http)[1]
 
 
 @pytest.mark.parametrize("output", ["jsonl", "json"])

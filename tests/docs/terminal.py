@@ -32,6 +32,7 @@ class Terminal:
         self.bootstrap = f"127.0.0.1:{self.port}"
         self._environment = os.environ | {
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+            "TZ": "UTC",
             "FLOWLOG_BOOTSTRAP": self.bootstrap,
             "FLOWLOG_HTTP": self.http,
             "FLOWLOG_WORKER_HTTP": f"{self.http}+",
