@@ -3,23 +3,36 @@
 from __future__ import annotations
 
 import json
+import re
+import shutil
 
 import pytest
 
 from flowlog.base.ports import free_port
-from tests.docs.blocks import commands
+from tests.docs.blocks import ROOT, blocks, commands
 from tests.docs.terminal import Terminal
 from tests.docs.terminal import terminal as terminal
 from tests.e2e.waiting import DEADLINE_S, wait_until
 
 
+def without_times(table: str) -> list[str]:
+    return re.sub(r"\d{4}-\d\d-\d\d [\d:]{8}", "TIME", table).splitlines()
+
+
+def wait_for_the_readmes_table(terminal: Terminal, scan: str) -> None:
+    *_, block = blocks(ROOT / "README.md", "console")
+    shown = without_times(block.text.rpartition("-o table\n")[2])
+    assert len(shown) == 3
+    wait_until(lambda: without_times(terminal.run(f"{scan}; true")) == shown, what=scan)
+
+
 @pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("hello.py", "../README")
-    dev, produce, consume = commands("../README", "A first app")
+    terminal.save("shop.py", "../README")
+    dev, produce, scan = commands("../README", "A first app")
     terminal.start(terminal.with_free_ports(dev), until="worker started")
     terminal.run(produce)
-    terminal.start(consume, until="hello Ada")
+    wait_for_the_readmes_table(terminal, scan)
 
     port = free_port()
     terminal.start(f"flowlog dev --port {port}", until=f":{port}")
@@ -28,19 +41,19 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
         command.replace("kafka1:9092", f"127.0.0.1:{port}")
         .replace(",kafka2:9092", "")
         .replace("/var/lib/", "")
-        .replace("orders", "names")
         for command in (commands("operating/workers")[0], *commands("operating/migrate")[:2])
     )
     terminal.run(create)
     terminal.run(copy)
-    terminal.start(worker, until="worker started")
-    terminal.start(f"{consume} -b 127.0.0.1:{port}", until="hello Ada")
+    http = f"--http 127.0.0.1:{free_port()}"
+    terminal.start(f"{worker} {http}", until="worker started")
+    wait_for_the_readmes_table(terminal, f"{scan} {http}")
 
 
 @pytest.mark.slow
 def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Terminal) -> None:
-    terminal.save("hello.py", "../README")
-    _, produce, consume = commands("../README", "A first app")
+    shutil.copy(ROOT / "examples/hello.py", terminal.folder)
+    produce, consume = "echo Ada | flowlog produce names", "flowlog consume greetings --from start"
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
     http = f"--http 127.0.0.1:{free_port()}"
     worker = terminal.start(f"flowlog worker hello.py {http}", until="worker started")
