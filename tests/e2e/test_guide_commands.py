@@ -15,15 +15,16 @@ from tests.docs.terminal import terminal as terminal
 from tests.e2e.waiting import DEADLINE_S, wait_until
 
 
-def without_times(table: str) -> list[str]:
-    return re.sub(r"\d{4}-\d\d-\d\d [\d:]{8}", "TIME", table).splitlines()
+def comparable(table: str) -> list[str]:
+    """The lines without their times and partitions, which depend on the run and the cluster."""
+    return re.sub(r"(?m)\d{4}-\d\d-\d\d [\d:]{8}|\d+$", "...", table).splitlines()
 
 
 def wait_for_the_readmes_table(terminal: Terminal, scan: str) -> None:
     *_, block = blocks(ROOT / "README.md", "console")
-    shown = without_times(block.text.rpartition("-o table\n")[2])
+    shown = comparable(block.text.rpartition("-o table\n")[2])
     assert len(shown) == 3
-    wait_until(lambda: without_times(terminal.run(f"{scan}; true")) == shown, what=scan)
+    wait_until(lambda: comparable(terminal.run(f"{scan}; true")) == shown, what=scan)
 
 
 @pytest.mark.thorough
