@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Any
 
 import click
 
+from flowlog.base.logs import with_app_argument
 from flowlog.errors import ConfigError
 from flowlog.streams.control.logs.matches import with_current_matches
 from flowlog.streams.control.logs.placement_log import as_placed
@@ -42,7 +42,7 @@ def plan_command(app: str, strict: bool) -> ExitCode:
     plan = survey_change(admin, topology)
 
     def completed(command: str) -> str:
-        return chosen.completed(command.replace(" APP", f" {shlex.quote(app)}"))
+        return chosen.completed(with_app_argument(command))
 
     document: dict[str, Any] = {
         "app": topology.app,
