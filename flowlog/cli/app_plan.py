@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from flowlog.base.logs import with_app_argument
+from flowlog.base.logs import escaped, with_app_argument
 from flowlog.errors import ConfigError
 from flowlog.streams.control.logs.matches import with_current_matches
 from flowlog.streams.control.logs.placement_log import as_placed
@@ -18,7 +18,6 @@ from .apps import is_code, load_app
 from .commands import Command
 from .exits import ExitCode
 from .output import Column, emit, emit_document
-from .text import cell
 
 PART_COLUMNS = (Column("name"), Column("kind"), Column("action"), Column("reason"))
 
@@ -68,7 +67,7 @@ def plan_command(app: str, strict: bool) -> ExitCode:
         emit(chosen, PART_COLUMNS, document["parts"])
         for label, text in _advice(document):
             if text:
-                click.echo(f"{label}: {cell(text)}", err=chosen.output == "csv")
+                click.echo(f"{label}: {escaped(text)}", err=chosen.output == "csv")
     is_ready = plan.can_start and not (strict and plan.findings)
     return ExitCode.OK if is_ready else ExitCode.UNHEALTHY
 

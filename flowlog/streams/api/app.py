@@ -203,7 +203,8 @@ class DeclaredApp(TableMethods, JoinMethods):
     async def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:  # noqa: ASYNC109 - it names what is missing
         """Wait until all that was written to the app's topics before this call is processed and committed.
 
-        That includes what it leads to in repartition topics and in the app's own inputs.
+        That includes what it leads to in repartition topics and in the app's own inputs, and the
+        windows that it closes, for which it may wait a second or two until quiet partitions are idle.
 
         Args:
             sinks: also wait until the sinks have written it, which may take a batch's time.

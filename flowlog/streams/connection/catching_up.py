@@ -97,6 +97,9 @@ class CatchUp:
         commands = {one.commands for one in self._topology.aggregate_topics()}
         while topics and not self.cancelled.is_set():
             grown = self._pass_ends(topics, passed)
+            if (quiet_writer := partial(self._quiet_writer, topics, writes, passed))():
+                self._until(quiet_writer)
+                grown |= self._pass_ends(topics, passed)
             if copied := grown & commands:  # A command may be copied to its key's partition, once.
                 self._pass_ends(copied, passed)
             topics = {written for topic in grown for written in writes[topic]}
@@ -119,6 +122,32 @@ class CatchUp:
             self._until(partial(self._uncommitted, ends, gaps))
         passed |= ends
         return {part.topic for part in ends}
+
+    def _quiet_writer(self, topics: Collection[str], read: Collection[str], passed: Offsets) -> str:
+        """Time behind `by` passes a task without input only once that task has said that it is idle."""
+        topology = self._topology
+        timed = [
+            source.topic.name
+            for part in topology.sub_topologies
+            if any(node.depends_on_time for node in part.stores)
+            for source in part.sources
+            if source.is_repartition and source.topic.name in topics
+        ]
+        found = self._view.positions(topology.app) if timed else {}
+        positions = {Partition(*part): one for part, one in found.items() if part[0] in read}
+        for topic in timed:
+            writers = {part: one for part, one in positions.items() if topic in one.sent}
+            sent_ms = max((one.sent[topic] for one in writers.values()), default=-1)
+            readers = (one for part, one in positions.items() if part.topic == topic)
+            if all(one.stream_time_ms >= sent_ms for one in readers):
+                continue
+            busy = {
+                part.number for part, one in writers.items() if one.offset > passed.get(part, 0)
+            }
+            for part, one in writers.items():
+                if one.member and not one.is_idle and part.number not in busy:
+                    return f"the task of {part} to become idle, so that time moves on in {topic}"
+        return ""
 
     def _until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for."""

@@ -172,6 +172,22 @@ def test_caught_up_names_what_it_waits_for(app, views, flowlog_broker):
 
 
 @pytest.mark.thorough
+def test_caught_up_waits_for_the_windows_that_a_record_in_one_partition_closes(app, views, running):
+    by_page = views.group_by(lambda view: view.page, name="by-page")
+    closed = by_page.count(name="closed", window=fl.tumbling("1m"), emit="close")
+    seen = closed.group_by(lambda count: "all", name="all").count(name="seen")
+    with running() as client:
+        for minute in 0, 10:
+            start_ms = 1_700_000_000_000 + minute * 60_000
+            for n in range(6):
+                client.send(views, View(f"/{n}"), key=f"k{n}", timestamp=start_ms)
+            client.caught_up()
+            client.send(views, View("/"), key="k0", timestamp=start_ms + 300_000)
+            client.caught_up()
+            assert client.get(seen, "all") == (13 if minute else 6)
+
+
+@pytest.mark.thorough
 def test_caught_up_follows_a_loop_and_waits_for_a_transaction(app, running, flowlog_broker):
     numbers = app.topic(f"{app.name}-n", value=int)
 
