@@ -102,12 +102,12 @@ class HttpSettings:
     """With "cluster", people also log in as users of the cluster."""
     own_login: Callable[[], str] | None = field(default=None, repr=False, compare=False)
     """Gives the user's login to the cluster as an Authorization header. It is no key of the file."""
-    names_login: Callable[[], bool] = field(default=bool, repr=False, compare=False)
+    names_login: Callable[[], bool] | None = field(default=None, repr=False, compare=False)
     """Whether the user has named a login, which then takes the token's place. No key either."""
 
     def without_login(self) -> HttpSettings:
         """For a server, which shows other servers only the token."""
-        return replace(self, own_login=None, names_login=bool)
+        return replace(self, own_login=None, names_login=None)
 
     @property
     def has_personal_logins(self) -> bool:

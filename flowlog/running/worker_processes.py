@@ -110,9 +110,9 @@ class Workers:
 class _Child(ChildProcess):
     def __init__(self, name: str, order: ChildSettings, packed_app: bytes) -> None:
         self.name, self._last_line, self._ready = name, "no output", threading.Event()
-        command = python_command("-c", CHILD)
+        command, parts = python_command("-c", CHILD), (msgspec.msgpack.encode(order), packed_app)
         super().__init__(command, output=self._hear, errors=self._print, own_session=True)
-        for part in msgspec.msgpack.encode(order), packed_app:
+        for part in parts:
             self.send(len(part).to_bytes(8, "big") + part)
 
     def wait_until_ready(self) -> None:

@@ -111,7 +111,7 @@ def _login_for(access: HttpSettings, address: str, *, is_trusted: bool) -> Calla
     """None if the request carries the token."""
     if not _has_readable_token(access):
         return access.own_login
-    if not access.names_login():
+    if access.names_login is None or not access.names_login():
         return None
     if not is_trusted:
         _warn_of_token_for_login(address)
