@@ -23,7 +23,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.records import Tombstone
 from flowlog.streams.stored.changelog import INPUTS_KEY, decode_inputs
 from flowlog.streams.topology.definition import Definition, compare, define
-from flowlog.streams.topology.nodes import FoldNode, StoreNode, TableKeyNode
+from flowlog.streams.topology.nodes import Regrouping, regrouping_of
 from flowlog.streams.topology.table_rows import regrouper
 from flowlog.streams.topology.topology import Topology
 
@@ -45,27 +45,24 @@ def unaffected_groups(admin: Admin, topology: Topology, before: Definition) -> f
     # The release 02b56778 recorded only the checksum of all the code.
     changed = {one.store for one in changes if one.kind in ("row function", "code")}
     changed -= {one.store for one in changes if one.kind in ("form", "wiring")}
-    nodes = (node for _, node in topology.stores() if node.name in changed)
-    folds = (node for node in nodes if isinstance(node, FoldNode) and _can_check(node))
-    return frozenset(node.name for node in folds if _GroupCheck(admin, topology, node).fits())
+    found = (regrouping_of(node) for _, node in topology.stores() if node.name in changed)
+    checked = (one for one in found if one and _can_check(one))
+    return frozenset(one.fold.name for one in checked if _GroupCheck(admin, topology, one).fits())
 
 
-def _can_check(node: FoldNode) -> bool:
+def _can_check(regrouping: Regrouping) -> bool:
     """Rows that are windows expire without being subtracted, and a `ctx` exists only in a task."""
-    table = node.parents[0].parents[0] if node.folds_rows else None
-    return (
-        isinstance(table, StoreNode)
-        and not (table.window or table.window_of_rows or table.migrations or node.migrations)
-        and not (node.takes_context or node.undo_takes_context)
+    table, _, fold = regrouping
+    has_windows, migrates = (
+        table.window or table.window_of_rows,
+        table.migrations or fold.migrations,
     )
+    return not (has_windows or migrates or fold.takes_context or fold.undo_takes_context)
 
 
 class _GroupCheck:
-    def __init__(self, admin: Admin, topology: Topology, node: FoldNode) -> None:
-        [by] = node.parents
-        [table] = by.parents
-        assert isinstance(by, TableKeyNode), by
-        assert isinstance(table, StoreNode), table
+    def __init__(self, admin: Admin, topology: Topology, regrouping: Regrouping) -> None:
+        table, by, node = regrouping
         self._admin, self._app, self._node, self._table = admin, topology.app, node, table
         self._regroup, self._fold = regrouper(by), node.row_fold()
         self._init = node.init if node.aggregation is None else node.aggregation.init

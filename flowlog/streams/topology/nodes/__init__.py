@@ -17,9 +17,11 @@ from .folds import (
     ExpiringFoldNode,
     FoldNode,
     KeyedFoldNode,
+    Regrouping,
     TableKeyNode,
     WindowedFoldNode,
     WindowRowsNode,
+    regrouping_of,
 )
 from .frames import FrameNode
 from .joins import (
@@ -62,6 +64,7 @@ __all__ = [
     "MergeNode",
     "Node",
     "OperatorNode",
+    "Regrouping",
     "RouterNode",
     "ScheduleNode",
     "SideStoreNode",
@@ -81,5 +84,6 @@ __all__ = [
     "WindowRowsNode",
     "WindowedFoldNode",
     "connect_join",
+    "regrouping_of",
     "source_topics",
 ]

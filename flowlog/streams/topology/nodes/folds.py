@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, repeat
 from operator import contains, itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -487,3 +487,22 @@ def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
             extra=RARELY,
         )
     return count + (new is not None) - (old is not None)
+
+
+class Regrouping(NamedTuple):
+    """A stored table, the step that groups its rows by a new key, and the fold of those groups."""
+
+    table: StoreNode
+    by: TableKeyNode
+    fold: FoldNode
+
+
+def regrouping_of(node: Node) -> Regrouping | None:
+    """None unless the node folds the rows of a table that has a store."""
+    if not (isinstance(node, FoldNode) and node.folds_rows):
+        return None
+    [by] = node.parents
+    table = by.parents[0]
+    if isinstance(by, TableKeyNode) and isinstance(table, StoreNode):
+        return Regrouping(table, by, node)
+    return None
