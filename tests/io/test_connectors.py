@@ -440,11 +440,21 @@ def test_a_sink_starts_where_its_target_is(stored, committed, expected):
 
 @pytest.mark.parametrize(
     ("owns_topic", "stored", "text"),
-    [(False, {0: 9}, "starts at 10"), (False, {0: 21}, "has lost"), (True, {}, "starts at 10")],
+    [(False, {0: 5}, "starts at 10"), (False, {0: 21}, "has lost"), (True, {}, "starts at 10")],
 )
 def test_a_sink_refuses_to_leave_a_gap(owns_topic, stored, text):
     assert text in _start(stored, None, owns_topic=owns_topic)
     assert "has lost" in _start({0: 15}, (12, "ahead 15"))
+
+
+@pytest.mark.parametrize(("position", "is_unchecked"), [(6, True), (9, True), (10, False)])
+def test_a_sink_without_commits_warns_of_a_gap_that_may_hold_only_markers(position, is_unchecked):
+    facts = SinkPartition(0, OffsetRange(10, 20), True, position, None)
+
+    start = start_of(_declared_sink(owns_topic=False), facts)
+
+    assert (start.commit.offset, start.problem, start.is_unchecked) == (10, "", is_unchecked)
+    assert "starts at 10" in _start({0: 9}, None, owns_topic=True)
 
 
 def test_a_target_that_was_ahead_of_its_topic_stays_refused_when_the_topic_grows(broker, tmp_path):
