@@ -10,6 +10,8 @@ from flowlog.assignors.spec import Assignor, GroupSpec, MemberSpec
 
 from .specs import mixed_groups, owners_of, topics_of
 
+pytestmark = pytest.mark.thorough
+
 EVERY = pytest.mark.parametrize("assign", ASSIGNORS.values(), ids=ASSIGNORS)
 
 

@@ -20,6 +20,8 @@ from flowlog.streams.topology.names import definition_topic
 from tests.backup.site import Site, after_next_cut, numbered, read, table
 from tests.e2e.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 COMPACT = ("cleanup.policy=compact", "min.cleanable.dirty.ratio=0", "delete.retention.ms=0")
 
 
@@ -93,7 +95,6 @@ def test_a_cleaner_that_runs_after_the_cut_costs_no_key(
         assert table(read(bootstrap, "table"))[b"key"] == b"later"
 
 
-@pytest.mark.thorough
 def test_the_cleaner_waits_for_a_backup(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     create_table(site)
     site.send("table", [("key", "at the cut")])

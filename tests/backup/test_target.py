@@ -21,6 +21,8 @@ from flowlog.cli.main import main
 from flowlog.errors import ConfigError, FlowlogError
 from tests.backup.site import Site, after_next_cut, numbered, read
 
+pytestmark = pytest.mark.thorough
+
 Capture = pytest.CaptureFixture[str]
 
 

@@ -17,6 +17,8 @@ from tests.broker.tiering.operating import CREATE, problems, tiered_broker, wait
 from tests.e2e.waiting import wait_until
 from tests.servers.s3_mock import EXPIRED, KEYS, VALID, S3Mock
 
+pytestmark = pytest.mark.thorough
+
 PLACE = "s3://bucket/p"
 
 
@@ -147,7 +149,6 @@ def fill(broker, tmp_path):
         assert main(["produce", "events", str(tmp_path / "lines"), "-b", broker.bootstrap]) == 0
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("header", ["If-Match", "If-None-Match"])
 def test_a_store_that_ignores_a_condition_is_refused(s3, keys, tmp_path, capsys, header):
     s3.ignored = [header]
@@ -161,7 +162,6 @@ def test_a_store_that_ignores_a_condition_is_refused(s3, keys, tmp_path, capsys,
         wait_offloaded(broker.bootstrap, 3)
 
 
-@pytest.mark.thorough
 def test_uploads_go_on_with_one_write_a_second_to_a_key(s3, keys, tmp_path, monkeypatch):
     """Here a second passes only while a writer waits for it."""
     written = set()

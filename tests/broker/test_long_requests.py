@@ -26,7 +26,7 @@ from .local_broker import LocalBroker
 from .raw_client import RawClient
 from .test_slow_clients import connection_of
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 
 LIST_GROUPS: Final = 16
 ROW_COUNT: Final = 3 * ROWS_AT_ONCE

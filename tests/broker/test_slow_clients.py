@@ -27,7 +27,7 @@ from .raw_client import API_VERSIONS, RawClient
 from .sendfile import needs_sendfile
 from .waiting import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 
 MIB = 1024 * 1024
 DAY_MS = 24 * 3_600_000

@@ -28,7 +28,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from tests.e2e.waiting import wait_until
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 
 Run = Callable[..., tuple[int, str, str]]
 Ask = Callable[..., str]
@@ -149,7 +149,6 @@ def ran(shop: Shop) -> Shop:
     return shop
 
 
-@pytest.mark.thorough
 def test_a_changed_fold_gives_the_right_numbers_after_a_reset(ran: Shop, ask: Ask) -> None:
     ran.change("total + cost", "total + 2 * cost")
     ask("app", "reset", ran.file, "--state-dir", str(ran.state), "--yes")
@@ -162,7 +161,6 @@ def test_a_changed_fold_gives_the_right_numbers_after_a_reset(ran: Shop, ask: As
         assert module.sizes.local.get("1") == 1
 
 
-@pytest.mark.thorough
 def test_a_reset_says_where_it_begins_and_how_many_records_go(
     ran: Shop, run: Run, flowlog_broker: Broker
 ) -> None:
@@ -171,7 +169,6 @@ def test_a_reset_says_where_it_begins_and_how_many_records_go(
     assert re.search(r"to the end deletes up to [1-9].* own topics, and skips up to [1-9]", err)
 
 
-@pytest.mark.thorough
 def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
     ran: Shop, ask: Ask
 ) -> None:
@@ -202,7 +199,6 @@ def test_a_reset_deletes_the_topics_of_steps_that_are_gone(ran: Shop, ask: Ask) 
     assert f"{ran.name}-by-size-repartition" in {r["name"] for r in plan if r["action"] == "delete"}
 
 
-@pytest.mark.thorough
 def test_a_reset_to_a_time_leaves_out_what_was_before(ran: Shop, ask: Ask) -> None:
     ask("app", "reset", ran.file, "--to", f"@{ran.time_ms + 1}", "--yes")
     with ran.worker() as module:
@@ -222,7 +218,6 @@ def publish(order: int, ctx: fl.Ctx) -> None:
 
 
 @pytest.mark.parametrize(("choice", "total"), [("skip", 11), ("reread", 12)])
-@pytest.mark.thorough
 def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
     shop: Shop, run: Run, ask: Ask, choice: str, total: int
 ) -> None:
@@ -238,7 +233,6 @@ def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
 
 
 @pytest.mark.parametrize("failing", ["delete_topic", "set_offsets"])
-@pytest.mark.thorough
 def test_no_worker_starts_after_an_interrupted_reset_and_a_second_one_ends_it(
     shop: Shop, run: Run, ask: Ask, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
@@ -274,7 +268,6 @@ def test_a_new_version_does_not_take_over_from_a_half_reset_one(
     assert caught.value.code == "RESET_UNFINISHED"
 
 
-@pytest.mark.thorough
 def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_out(
     ran: Shop, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,7 +280,6 @@ def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_ou
         wait_until(holds(module.spent, "ada", 210), what="as before")
 
 
-@pytest.mark.thorough
 def test_input_that_was_deleted_before_it_was_read_is_reported(
     ran: Shop, ask: Ask, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -297,7 +289,6 @@ def test_input_that_was_deleted_before_it_was_read_is_reported(
         assert f"offsets 2 to 2 of {ran.name}-orders" in capsys.readouterr().err
 
 
-@pytest.mark.thorough
 def test_describe_shows_what_the_app_has(ran: Shop, ask: Ask, run: Run) -> None:
     def describe() -> Any:
         return json.loads(ask("app", "describe", ran.file, "-o", "json"))
@@ -326,7 +317,6 @@ def test_without_a_confirmation_only_the_plan_is_shown(ran: Shop, run: Run, ask:
     assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 5
 
 
-@pytest.mark.thorough
 def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
     ran: Shop, ask: Ask
 ) -> None:
@@ -340,7 +330,6 @@ def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
     assert "flowlog app repartition" in problem["try"]
 
 
-@pytest.mark.thorough
 def test_a_starting_worker_names_unused_topics(ran: Shop, caplog: pytest.LogCaptureFixture) -> None:
     ran.change(SIZES, "")
     with ran.worker():
@@ -357,7 +346,6 @@ def test_an_unknown_app_is_an_error(flowlog_broker: Broker, run: Run) -> None:
         assert err.startswith("error[APP_NOT_FOUND]: no app 'no-such-app' has run")
 
 
-@pytest.mark.thorough
 def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, run: Run) -> None:
     ran.change("(total: int, cost: int) -> int:", "(total: list[int], cost: int) -> list[int]:")
     with pytest.raises(
@@ -371,7 +359,6 @@ def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, run
     assert f"run: {caught.value.try_command.replace('APP', ran.file)} -b " in out
 
 
-@pytest.mark.thorough
 def test_a_table_does_not_go_on_with_other_windows(ran: Shop, ask: Ask) -> None:
     minutes = '.count(name="sizes", window=fl.tumbling("1m"))'
     ran.change('.count(name="sizes")', minutes)
@@ -389,7 +376,6 @@ def test_a_table_does_not_go_on_with_other_windows(ran: Shop, ask: Ask) -> None:
         ran.run_until_it_stops()
 
 
-@pytest.mark.thorough
 def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
     ran: Shop, run: Run, ask: Ask
 ) -> None:
@@ -424,7 +410,6 @@ def test_the_plan_of_a_rebuild_says_what_is_kept_and_for_how_long(shop: Shop, ru
     assert tables == {"spent": "recompute", "sizes": "keep", f"{shop.name}-prices": "recompute"}
 
 
-@pytest.mark.thorough
 def test_an_app_may_begin_with_any_version_and_is_found_by_its_name(shop: Shop, ask: Ask) -> None:
     shop.change("partitions=2", "partitions=2, version=3")
     with shop.worker():
@@ -436,7 +421,6 @@ def test_an_app_may_begin_with_any_version_and_is_found_by_its_name(shop: Shop, 
         shop.run_until_it_stops()
 
 
-@pytest.mark.thorough
 def test_the_offsets_of_an_app_are_not_moved_without_its_tables(
     ran: Shop, run: Run, ask: Ask
 ) -> None:
@@ -464,7 +448,6 @@ def visited(shop: Shop) -> Shop:
     return shop
 
 
-@pytest.mark.thorough
 def test_offsets_of_a_topic_behind_a_new_key_are_not_moved_either(visited: Shop, ask: Ask) -> None:
     visits = f"{visited.name}-visits"
     ask("groups", "reset", visited.name, "--to", "start", "-t", visits, "--execute", "--force")
@@ -478,7 +461,6 @@ def test_offsets_of_a_topic_behind_a_new_key_are_not_moved_either(visited: Shop,
         wait_until(holds(module.sizes, "1", 1), what="counted anew")
 
 
-@pytest.mark.thorough
 def test_a_topic_made_anew_can_be_read_into_the_tables_as_they_are(visited: Shop, ask: Ask) -> None:
     def replace() -> None:
         ask("topics", "delete", f"{visited.name}-visits", "--yes")
@@ -494,7 +476,6 @@ def test_a_topic_made_anew_can_be_read_into_the_tables_as_they_are(visited: Shop
         wait_until(holds(module.sizes, "1", 2), what="counted on")
 
 
-@pytest.mark.thorough
 def test_a_worker_stops_when_a_topic_that_it_reads_is_deleted(ran: Shop, ask: Ask) -> None:
     orders = f"{ran.name}-orders"
     with pytest.raises(FlowlogError, match=f"{orders}, which {ran.name} uses, was") as caught:
@@ -505,7 +486,6 @@ def test_a_worker_stops_when_a_topic_that_it_reads_is_deleted(ran: Shop, ask: As
         wait_until(holds(module.spent, "ada", 710), what="folded on")
 
 
-@pytest.mark.thorough
 def test_a_topic_made_anew_behind_a_workers_back_is_noticed(ran: Shop, ask: Ask) -> None:
     """Its records below the old offset would be skipped without a word."""
 
@@ -529,7 +509,6 @@ def test_a_deleted_changelog_is_not_replaced_by_an_empty_table(ran: Shop, ask: A
         ran.run_until_it_stops()
 
 
-@pytest.mark.thorough
 def test_a_table_that_comes_back_says_that_it_has_missed_records(
     shop: Shop, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -548,7 +527,6 @@ def test_a_table_that_comes_back_says_that_it_has_missed_records(
     assert "without this table are missing from it" in caplog.text
 
 
-@pytest.mark.thorough
 def test_damaged_state_is_restored_from_the_changelog(ran: Shop) -> None:
     for manifest in ran.state.glob("**/MANIFEST*"):
         manifest.write_bytes(b"")
@@ -557,7 +535,6 @@ def test_damaged_state_is_restored_from_the_changelog(ran: Shop) -> None:
         assert module.prices.local.get("ada") == 100
 
 
-@pytest.mark.thorough
 def test_a_reset_by_name_leaves_an_app_alone_whose_name_begins_the_same(
     ran: Shop, ask: Ask, tmp_path: Path
 ) -> None:
@@ -570,7 +547,6 @@ def test_a_reset_by_name_leaves_an_app_alone_whose_name_begins_the_same(
     assert (len(document["inputs"]), len(document["topics"]), document["problems"]) == (3, 5, [])
 
 
-@pytest.mark.thorough
 def test_a_worker_stops_when_its_tables_do_not_fit_a_topic_that_has_grown(
     ran: Shop, ask: Ask
 ) -> None:

@@ -14,6 +14,8 @@ from confluent_kafka import Producer
 from flowlog.cli import export_csv, state
 from tests.registry.serving import serving
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def topic(ask):

@@ -11,6 +11,8 @@ from flowlog.cli import produce_rows, produce_writer
 from flowlog.io import csv_table
 from tests.io.test_files import parquet_of
 
+pytestmark = pytest.mark.thorough
+
 LINES = b'{"shop":"a","price":9.50}\n{"shop":"b","price":90071992547409.93}\n'
 
 
@@ -104,7 +106,6 @@ def test_a_line_that_is_too_large_fails_alone_and_a_refused_batch_ends_the_load(
     assert (code, "0 records written" in err, records) == (1, True, [])
 
 
-@pytest.mark.thorough
 def test_batches_and_single_records_agree_when_a_late_cell_changes_a_type(load, monkeypatch):
     monkeypatch.setattr(csv_table, "BLOCK_BYTES", 2**14)
     rows = "".join(f"{at},{at % 7},{'x' * 60}\n" for at in range(3000))

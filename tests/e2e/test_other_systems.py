@@ -42,6 +42,8 @@ from tests.e2e.clients.cache import skip_unless_ci
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 PROCESSING = pytest.mark.parametrize("processing", ["exactly_once", "at_least_once"])
 CLASSIC = {"group.protocol": "classic"}
 
@@ -112,7 +114,6 @@ def until_it_fails(worker):
 # Addresses and ids
 
 
-@pytest.mark.thorough
 @PROCESSING
 @pytest.mark.parametrize("properties", [{}, CLASSIC], ids=["consumer", "classic"])
 def test_a_worker_follows_a_broker_that_comes_back_at_another_address(shop, processing, properties):
@@ -176,7 +177,6 @@ def delayed(seconds):
     return rule
 
 
-@pytest.mark.thorough
 def test_metadata_that_takes_seconds_arrives(proxy, flowlog_topic):
     topic = flowlog_topic()
     proxy.rules[METADATA] = delayed(1.5)
@@ -197,7 +197,6 @@ def test_an_app_runs_although_metadata_takes_over_a_second(shop):
         worker.__exit__(None, None, None)
 
 
-@pytest.mark.thorough
 def test_requests_with_a_short_time_limit_allow_for_slow_metadata(proxy, flowlog_topic):
     topic, cluster = flowlog_topic(), Cluster(ClientSettings(proxy.bootstrap))
     proxy.rules[METADATA] = delayed(2.1)
@@ -205,7 +204,6 @@ def test_requests_with_a_short_time_limit_allow_for_slow_metadata(proxy, flowlog
     assert topic in cluster.quick().topic_names()
 
 
-@pytest.mark.thorough
 def test_slow_metadata_does_not_make_a_leader_seem_silent_for_good(proxy, flowlog_topic):
     ends, seen = {(flowlog_topic(), 0): 0}, set()
     proxy.rules[METADATA] = delayed(1.1)
@@ -312,7 +310,6 @@ def test_a_command_that_needs_describe_configs_says_so(proxy, flowlog_topic):
     assert "INTERNAL" not in said
 
 
-@pytest.mark.thorough
 def test_a_refused_record_ends_a_worker_that_cannot_read_the_topics_limits(shop):
     shop.proxy.hide(DESCRIBE_CONFIGS)
     app = fl.App(shop.name, partitions=1)
@@ -437,7 +434,6 @@ def refusing_commits(proxy, error, is_refused):
     proxy.rules[TXN_OFFSET_COMMIT] = rule_of(messages.txn_offset_commit, "TxnOffsetCommitResponse")
 
 
-@pytest.mark.thorough
 @PROCESSING
 def test_commits_slow_down_to_the_rate_that_the_cluster_allows(shop, processing, caplog):
     """Azure Event Hubs takes four commits a second."""
@@ -462,7 +458,6 @@ def test_commits_slow_down_to_the_rate_that_the_cluster_allows(shop, processing,
     assert "between commits" in caplog.text
 
 
-@pytest.mark.thorough
 @PROCESSING
 @pytest.mark.parametrize(
     ("error", "code"),
@@ -484,7 +479,6 @@ def test_a_worker_ends_if_no_commit_is_allowed(shop, monkeypatch, processing, er
 # Replicas
 
 
-@pytest.mark.thorough
 def test_the_replication_factor_and_the_warning_of_single_replicas(tmp_path, caplog):
     properties = {"default.replication.factor": "1", "min.insync.replicas": "1"}
     with ClusterProcess(tmp_path / "cluster", properties=properties) as brokers:

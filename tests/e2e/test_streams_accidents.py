@@ -37,6 +37,8 @@ from tests.e2e.running_worker import RunningWorker, counting_committed, producin
 from tests.e2e.transports import on_both_transports
 from tests.own_broker import flowlog_broker as flowlog_broker
 
+pytestmark = pytest.mark.thorough
+
 DAY_MS = 86_400_000
 
 
@@ -70,7 +72,6 @@ def send_numbers(bootstrap: str, name: str, numbers: list[int]) -> None:
 
 @pytest.mark.parametrize("is_running", [True, False], ids=["while it runs", "while it is down"])
 @pytest.mark.parametrize("is_behind_by", [False, True], ids=["own key", "by="])
-@pytest.mark.thorough
 def test_a_source_topic_made_anew_is_not_read_from_the_middle(
     bootstrap: str, name: str, tmp_path: Path, is_behind_by: bool, is_running: bool
 ) -> None:
@@ -124,7 +125,6 @@ def test_topics_of_tables_keep_every_key(
     assert f"flowlog topics alter {name}-countries -s cleanup.policy=compact" in warning
 
 
-@pytest.mark.thorough
 def test_state_of_another_cluster_is_not_trusted(bootstrap: str, name: str, tmp_path: Path) -> None:
     with RunningWorker(sums(name, is_behind_by=False), bootstrap, tmp_path / "state") as running:
         send_numbers(bootstrap, name, [1, 2, 3])
@@ -162,7 +162,6 @@ def test_a_restore_reads_what_was_committed_behind_an_open_transaction(
         restorer.log.removeFilter(abort_once_it_waits)
 
 
-@pytest.mark.thorough
 def test_a_task_commits_while_another_is_restored(
     bootstrap: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,7 +196,6 @@ def test_a_task_commits_while_another_is_restored(
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])
-@pytest.mark.thorough
 def test_a_worker_with_slow_steps_keeps_its_partitions(
     bootstrap: str, name: str, tmp_path: Path, is_async: bool
 ) -> None:
@@ -231,7 +229,6 @@ def test_a_worker_with_slow_steps_keeps_its_partitions(
     assert sorted(int(m.value()) for m in read_committed(bootstrap, f"{name}-out")) == [*range(301)]
 
 
-@pytest.mark.thorough
 def test_a_record_may_take_longer_than_a_transaction(
     bootstrap: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,7 +302,6 @@ def test_a_time_far_ahead_gets_through_repartition_topics(
         running.wait_until(lambda: running.table("counts") == {"1": 1}, "counted")
 
 
-@pytest.mark.thorough
 def test_a_table_that_a_step_asks_is_loaded_first(
     bootstrap: str, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -340,7 +336,6 @@ def test_a_table_that_a_step_asks_is_loaded_first(
 
 @pytest.mark.parametrize("worker_count", [1, 2])
 @pytest.mark.parametrize("event_count", [80_000, pytest.param(1_000_000, marks=pytest.mark.slow)])
-@pytest.mark.thorough
 def test_windows_behind_by_are_whole_on_a_backlog(
     bootstrap: str, name: str, tmp_path: Path, worker_count: int, event_count: int
 ) -> None:
@@ -406,7 +401,6 @@ def test_windows_behind_by_are_whole_on_a_backlog(
     assert found == expected
 
 
-@pytest.mark.thorough
 def test_what_a_running_app_gets_partition_by_partition_is_not_late(
     bootstrap: str, name: str, tmp_path: Path
 ) -> None:
@@ -451,7 +445,6 @@ def test_what_a_running_app_gets_partition_by_partition_is_not_late(
     assert read_committed(bootstrap, f"{name}-late") == []
 
 
-@pytest.mark.thorough
 def test_a_renamed_by_does_not_drop_the_records_in_flight(
     bootstrap: str, name: str, tmp_path: Path
 ) -> None:
@@ -474,7 +467,6 @@ def test_a_renamed_by_does_not_drop_the_records_in_flight(
         running.wait_until(lambda: running.table("n") == {"k": 3}, "counted after the rename")
 
 
-@pytest.mark.thorough
 def test_a_reset_to_the_end_keeps_the_rows_of_a_derived_table(
     bootstrap: str, name: str, tmp_path: Path
 ) -> None:
@@ -493,7 +485,6 @@ def pack(order: str, customer: str) -> str:
 
 
 @pytest.mark.parametrize("is_running", [True, False], ids=["while it runs", "before its start"])
-@pytest.mark.thorough
 def test_a_join_waits_for_rows_that_an_open_transaction_hides(
     bootstrap: str, name: str, tmp_path: Path, is_running: bool
 ) -> None:
@@ -544,7 +535,6 @@ def test_a_missing_topic_gets_as_many_partitions_as_the_one_it_is_joined_with(
     assert prepare_topics(admin_of(cluster), app.topology())[f"{name}-c"] == 3
 
 
-@pytest.mark.thorough
 @on_both_transports()
 def test_records_that_are_deleted_before_a_running_app_reads_them_are_reported(
     bootstrap: str, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture

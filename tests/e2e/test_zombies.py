@@ -13,10 +13,13 @@ import time
 from pathlib import Path
 
 import confluent_kafka as ck
+import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.zombies.rounds import fence_again_and_again
+
+pytestmark = pytest.mark.thorough
 
 TIMEOUT_MS = 1_000
 GRACE_S = 5.0

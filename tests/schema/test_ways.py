@@ -12,6 +12,8 @@ from flowlog.errors import ConfigError
 from tests.schema.cases import CLASSES, FIELD_TYPES, IN_FILES, POSTGRES_TYPES, in_tokyo
 from tests.schema.ways import FORMATS, THROUGH_A_BROKER, WAYS_IN, WAYS_OUT, Trip, loaded_back, plain
 
+pytestmark = pytest.mark.thorough
+
 REFUSED = {
     ("avro", "duration"): (ConfigError, "has no Avro type"),
     ("avro", "NamedTuple"): (ConfigError, "has no Avro type"),
@@ -83,7 +85,6 @@ def test_each_type_takes_each_local_way(kind, name, tmp_path):
     check(kind, name, routes, tmp_path)
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(("kind", "name"), EACH_TYPE)
 def test_each_type_reaches_iceberg(kind, name, tmp_path):
     check(kind, name, [("json", "iceberg")], tmp_path)

@@ -35,6 +35,8 @@ from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until
 from tests.io.databases.conftest import pg, server
 from tests.registry.serving import serving
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["_as_if_alone", "ask", "flowlog_broker", "pg", "run", "server"]
 
 TOTALS = [{"total": one} for one in ("9.50", "25.00", "101.00")]
@@ -103,7 +105,6 @@ def test_old_records_that_do_not_fit_are_kept_and_named(flowlog_broker, cluster,
     assert sql("select min(_key) from $", '"k0"') == ["k0"]
 
 
-@pytest.mark.thorough
 def test_a_file_starts_again_for_a_late_decimal_with_more_digits(
     flowlog_broker, cluster, topic, ask, tmp_path, monkeypatch
 ):
@@ -485,7 +486,6 @@ def test_a_later_parquet_file_does_not_change_the_rows_of_an_earlier_one(
     assert sql("select took from $") == ["PT9S"]
 
 
-@pytest.mark.thorough
 def test_types_outlast_a_reset_and_a_restore(flowlog_broker, cluster, topic, ask, run, tmp_path):
     pq.write_table(PARQUET, path := str(tmp_path / "a.parquet"))
     ask("produce", topic, path)
@@ -541,7 +541,6 @@ def sold(till: Till, event: Sale) -> Till:
 """
 
 
-@pytest.mark.thorough
 def test_a_worker_publishes_its_topics_tables_and_sources(each_broker, run, tmp_path):
     name, cluster = f"a{uuid4().hex[:8]}", cluster_of(each_broker)
 

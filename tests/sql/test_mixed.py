@@ -13,6 +13,8 @@ from tests.frames.logs import cluster_of, producer_of, send, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 
+pytestmark = pytest.mark.thorough
+
 LATE = 12_000
 """In no sample, and not in the first batch."""
 

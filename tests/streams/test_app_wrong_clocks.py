@@ -17,6 +17,8 @@ from flowlog.streams.progress.marks import read_mark
 from flowlog.streams.testing import START_MS as NOW
 from tests.streams.sandbox import Sandbox
 
+pytestmark = pytest.mark.thorough
+
 HOUR = 3_600_000
 DAY = 24 * HOUR
 YEAR = 365 * DAY

@@ -11,6 +11,8 @@ from tests.streams.random_apps import Input, RandomApp
 from tests.streams.sandbox import Sandbox
 from tests.wire.samples import examples
 
+pytestmark = pytest.mark.thorough
+
 FOUND_BUGS = [(301, 26), (606, 26), (2158, 26)]
 """Seeds that found rare bugs, and how many steps there were to draw from."""
 SEEDS = [*((seed, None) for seed in range(examples(20))), *FOUND_BUGS]

@@ -25,6 +25,8 @@ from flowlog.streams.errors import ProcessingError
 from flowlog.streams.queries.texts import value_field
 from tests.registry.serving import generated
 
+pytestmark = pytest.mark.thorough
+
 
 class Color(enum.Enum):
     RED = "red"
@@ -302,7 +304,6 @@ def test_a_table_goes_on_through_a_schema_change(key):
         assert [asyncio.run(visits.get(n)) for n in (7, 8)] == [Visit(1, 2.0), Visit(3, 4.0, "/b")]
 
 
-@pytest.mark.thorough
 def test_tables_of_formatted_keys_have_the_same_results_through_faults():
     app = fl.App("shop")
     visits = app.topic("visits", key=fl.avro(int), value=fl.avro(Visit))

@@ -27,6 +27,8 @@ from flowlog.wire.schema import (
     latest_version,
 )
 
+pytestmark = pytest.mark.thorough
+
 EVERY_VERSION = [(key, version) for key in api_key_map for version in api_versions(key)]
 
 

@@ -25,6 +25,8 @@ from tests.wire.samples import (
     tag_sites,
 )
 
+pytestmark = pytest.mark.thorough
+
 every_message = pytest.mark.parametrize(("name", "direction"), MESSAGES)
 
 HUGE_COUNTS: Final = {
@@ -57,7 +59,6 @@ def _peak_bytes() -> Iterator[Callable[[], int]]:
 
 
 @every_message
-@pytest.mark.thorough
 def test_every_proper_prefix_of_a_message_is_refused(name: str, direction: Direction) -> None:
     for schema in schemas(name, direction):
         data = write_message(name, schema.version, direction, filled(name, direction, schema))

@@ -31,7 +31,7 @@ from tests.broker.node.test_data_folders import (
 from tests.broker.raw_client import RawClient
 from tests.broker.share_partitions.member import ACCEPT, jobs_again, jobs_in
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ from flowlog.wire import messages
 from tests.broker.disk_client import NOW_MS, create, delete, folders, produce, read
 from tests.broker.raw_client import RawClient
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 
 NONE, STORAGE = ErrorCode.none, ErrorCode.kafka_storage_error
 UNKNOWN: Final = ErrorCode.unknown_topic_or_partition

@@ -36,7 +36,7 @@ from tests.broker.raw_client import RawClient
 from tests.broker.share_partitions.member import ACCEPT, jobs_in
 from tests.broker.waiting import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 
 CACHE_BYTES = 2**20
 WAIT_MS = 60_000
@@ -393,7 +393,6 @@ async def test_a_store_that_fails_or_stays_silent_is_an_error_that_clients_retry
     assert len(await site.consume()) == 40
 
 
-@pytest.mark.thorough
 async def test_kafka_15481_and_15802_more_readers_than_fit_the_cache_all_finish(site):
     site.services.fetch_max_bytes = 150_000  # Each response has room for one partition.
     offsets, cache = {f"t{n}": 0 for n in range(12)}, site.tiering.reader.downloads

@@ -11,6 +11,8 @@ import pytest
 from tests.simulation.commands.planted_bugs import planted_bugs
 from tests.simulation.commands.scenario import PLAN_COUNT
 
+pytestmark = pytest.mark.thorough
+
 NOT_SERVED, DESTROYED = "no longer served", "destroyed"
 FINDS: Final = {
     "a dead replica counts as a copy": (62, NOT_SERVED),
@@ -38,7 +40,6 @@ def test_commands_and_faults_lose_no_record() -> None:
     assert simulate("--seeds", "3") == "3 seeds, 0 failed\n"
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("bug", planted_bugs())
 def test_a_seed_fails_with_a_planted_bug_and_passes_without_it(bug: str) -> None:
     """Any change to the broker's traffic changes the delays, so the seed's plan gets several tries."""

@@ -8,6 +8,8 @@ from tests.streams.life.program import Program, with_needs
 from tests.streams.life.runs import live, run
 from tests.streams.simulation.planted import Bug
 
+pytestmark = pytest.mark.thorough
+
 NAMES = list(OPERATIONS)
 PAIRS = list(zip(NAMES, reversed(NAMES), strict=True))
 """Each operation comes first once, and second once."""
@@ -55,9 +57,7 @@ def tell(story):
     return live(0, Program(with_needs(["spent", *parts]), broken=frozenset(broken)), operations)
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(1, len(PAIRS)))]
-)
+@pytest.mark.parametrize("seed", range(len(PAIRS)))
 def test_a_random_life_keeps_the_rules(seed):
     biography = run(seed, pair=PAIRS[seed])
     assert not biography.kind, str(biography)
@@ -71,7 +71,6 @@ def test_a_chosen_life_keeps_the_rules(story):
     assert biography.done == STORIES[story][2].split()
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("story", RARE_STORIES)
 def test_a_rare_life_keeps_the_rules(story):
     biography = tell(story)
@@ -79,12 +78,10 @@ def test_a_rare_life_keeps_the_rules(story):
     assert biography.done == RARE_STORIES[story][2].split()
 
 
-@pytest.mark.thorough
 def test_a_seed_gives_the_same_life():
     assert tell("rebuild") == tell("rebuild")
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_breaks_a_rule(name):
     story, bug = BUGS[name]
@@ -100,6 +97,5 @@ def test_a_bug_can_still_be_planted(name):
     assert function.__name__ == wrong.co_name
 
 
-@pytest.mark.thorough
 def test_random_lives_find_a_planted_bug():
     assert planted.search("windows close before a history has ended", range(1_000))

@@ -28,6 +28,8 @@ from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed
 from tests.streams.simulation.commands import repartition
 
+pytestmark = pytest.mark.thorough
+
 KEYS = "abcde"
 PARTITIONS = 2
 
@@ -172,13 +174,12 @@ class Shop(World):
         return {str(rest): [n for _, n in self.numbers if n % 3 == rest] for rest in range(3)}
 
 
-def seeds(count, thorough_count):
+def seeds(count):
     """CI runs at most twelve seeds."""
-    marks = {n: pytest.mark.thorough if n < 12 else pytest.mark.slow for n in range(thorough_count)}
-    return [pytest.param(seed, marks=marks[seed] if seed >= count else ()) for seed in marks]
+    return [pytest.param(n, marks=pytest.mark.slow if n >= 12 else ()) for n in range(count)]
 
 
-@pytest.mark.parametrize("seed", seeds(4, 40))
+@pytest.mark.parametrize("seed", seeds(40))
 def test_new_tables_get_each_record_once_through_faults_and_nothing_else_does(seed):
     world = Shop(seed, is_incremental=seed % 2 == 0)
     earlier, earlier_by_rest = world.counts(), world.by_rest()
@@ -401,7 +402,6 @@ def test_replays_give_each_table_each_record_once(place):
     assert sum(map(int, world.values("copies"))) == 11_111
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("is_grown_first", [False, True])
 def test_replays_after_a_backfill_stay_right_in_a_repartitioned_app(is_grown_first):
     def grow():
@@ -496,7 +496,7 @@ def sums(*, is_later, has_sink=False):
     return app
 
 
-@pytest.mark.parametrize("seed", seeds(4, 40))
+@pytest.mark.parametrize("seed", seeds(40))
 def test_a_projection_gets_each_event_once_and_before_any_new_command(seed):
     world, added = World(seed, is_incremental=seed % 2 == 0), []
 
@@ -682,7 +682,7 @@ WINDOWS = (
 )
 
 
-@pytest.mark.parametrize("seed", seeds(3, 20))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_backfilled_windows_equal_those_of_an_app_that_always_had_them(seed):
     kind, is_rekeyed, chosen = WINDOWS[seed % 5], seed % 4 >= 2, random.Random(seed)
     # Behind a new key, it depends on the other partitions whether a record is late.
@@ -718,7 +718,7 @@ def with_sink(*, backfill=True):
     return app
 
 
-@pytest.mark.parametrize("seed", seeds(1, 8))
+@pytest.mark.parametrize("seed", seeds(8))
 def test_a_new_sink_gets_each_earlier_result_once(seed):
     world = Shop(seed)
     for backfill in True, False, True:

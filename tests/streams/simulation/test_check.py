@@ -17,6 +17,8 @@ from flowlog.streams.errors import ProcessingError
 from flowlog.streams.transports.memory.output import MemoryOutput
 from tests.streams.accepted_apps import accepted_app
 
+pytestmark = pytest.mark.thorough
+
 ORDERS = [fl.rec(total, key=key) for total, key in zip(range(1, 7), "abcabc", strict=True)]
 TOTALS = {}
 
@@ -49,7 +51,6 @@ def add_to_total(key, total):
 # Mistakes
 
 
-@pytest.mark.thorough
 def test_a_global_variable_is_found_and_the_seed_replays_it():
     app, orders = shop()
 
@@ -183,7 +184,6 @@ def test_a_seed_replays_in_another_process_with_any_hash_seed():
 
 
 @pytest.mark.parametrize("processing", ["exactly_once", "at_least_once"])
-@pytest.mark.thorough
 def test_updates_of_a_table_and_open_windows_are_no_difference(processing):
     app = fl.App("words", processing=processing)
     calls = []
@@ -227,7 +227,6 @@ def test_a_missing_dead_letter_is_a_difference():
     assert failure(app, {orders: [1, 1, 1, 1]}).startswith("topic shop")
 
 
-@pytest.mark.thorough
 def test_the_wall_clock_moves_only_when_told_to():
     app, orders = shop()
 
@@ -265,7 +264,6 @@ def test_the_wall_clock_moves_only_when_told_to():
     assert (Seen.sums, Seen.alarms) == ({6}, {1, 2, 4, 5})
 
 
-@pytest.mark.thorough
 def test_a_set_in_a_state_may_be_stored_in_any_order():
     @dataclass
     class Seen:
@@ -282,7 +280,6 @@ def test_a_set_in_a_state_may_be_stored_in_any_order():
     fl.testing.check(app, {orders: [fl.rec(8 * n, key="a") for n in range(12)]}, runs=3)
 
 
-@pytest.mark.thorough
 def test_a_result_without_a_promised_order_gives_a_warning():
     app = fl.App("words")
 

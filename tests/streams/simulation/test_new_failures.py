@@ -17,6 +17,8 @@ from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 from tests.streams.simulation.shop import Shop
 
+pytestmark = pytest.mark.thorough
+
 POLICIES = pytest.mark.parametrize("on_error", [fl.dlq(), "skip"], ids=["dlq", "skip"])
 
 

@@ -242,8 +242,9 @@ def test_a_job_is_killed_at_every_commit(job, monkeypatch):
     tell({job}, monkeypatch, kills=True)
 
 
-@pytest.mark.parametrize("kills", [False, pytest.param(True, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize("pair", list(combinations(KINDS, 2)), ids="-".join)
+@pytest.mark.thorough
 def test_two_jobs_overlap(pair, kills, monkeypatch):
     tell(set(pair), monkeypatch, kills=kills)
 
