@@ -48,9 +48,11 @@ class Bug:
         source = textwrap.dedent(inspect.getsource(function))
         assert source.count(self.right) == 1, f"{self.function} has changed: plant the bug anew"
         made = {}
-        source = "from __future__ import annotations\n" + source.replace(self.right, self.wrong)
+        body = textwrap.indent(source.replace(self.right, self.wrong), "    ")
+        # Only in a class does a method that calls `super()` compile to the same kind of code.
+        source = f"from __future__ import annotations\nclass Planted:\n{body}"
         exec(source, function.__globals__, made)
-        wrong = made[function.__name__]
+        wrong = vars(made["Planted"])[function.__name__]
         return function, (wrong.fget if isinstance(wrong, property) else wrong).__code__
 
     @contextmanager
