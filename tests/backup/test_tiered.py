@@ -24,6 +24,8 @@ from tests.broker.tiering.operating import (
 )
 from tests.e2e.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
@@ -57,7 +59,6 @@ def test_a_backup_needs_no_store_and_restores_as_an_ordinary_topic(site, capsys)
     assert len(rows) == 130
 
 
-@pytest.mark.thorough
 def test_a_restore_uploads_as_it_goes_and_survives_failures(site, monkeypatch):
     site.run("topics", "trim", "events", "--before", "3", "--execute")
     size_bytes, rows = site.back_up().size_bytes, read(site.bootstrap, "events")
@@ -89,7 +90,6 @@ def test_a_restore_uploads_as_it_goes_and_survives_failures(site, monkeypatch):
         assert read(broker.bootstrap, "events")[:-30] == rows
 
 
-@pytest.mark.thorough
 def test_aborted_and_open_transactions_stay_hidden_after_a_restore(site):
     producer = Producer({"bootstrap.servers": site.bootstrap, "transactional.id": "payer"})
     producer.init_transactions(30)

@@ -15,6 +15,8 @@ from benchmarks.streams.frameworks import Jvm, Peer
 from benchmarks.streams.jobs import JOBS
 from benchmarks.streams.warm_up import warm_up
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize(
     ("errors", "updates_windows", "is_right"),

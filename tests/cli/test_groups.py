@@ -15,7 +15,7 @@ from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import delete_records
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 
 Run = Callable[..., tuple[int, str, str]]
 Ask = Callable[..., str]

@@ -20,6 +20,8 @@ from flowlog.cli.output import csv_line
 from flowlog.cli.record_text import parse_json_record
 from flowlog.errors import FlowlogError
 
+pytestmark = pytest.mark.thorough
+
 JSONL = ("--format", "jsonl")
 e2e = pytest.mark.e2e
 
@@ -112,7 +114,6 @@ def test_a_bad_line_says_how_many_records_were_written(errors, topic):
 
 
 @e2e
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("start", "size", "message"),
     [(b"x", 200_000_000, "limit of 33,554,432 bytes"), (b"[" * 100_000, 100_000, "500 levels")],

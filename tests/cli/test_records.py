@@ -42,7 +42,7 @@ from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
 from tests.records.malformed import MANY_CUT_SHORT
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 
 Run = Callable[..., tuple[int, str, str]]
 Ask = Callable[..., str]
@@ -268,7 +268,6 @@ def test_a_group_ends_when_another_member_has_read_the_rest(
         assert ask("consume", topic, "-g", topic, "-e") == ""
 
 
-@pytest.mark.thorough
 def test_a_last_commit_that_is_lost_is_an_error(run: Run, tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, properties={"group.min.session.timeout.ms": "1000"}) as broker:
         run("-b", broker.bootstrap, "topics", "create", "t", "-p", "1")
@@ -380,7 +379,6 @@ def test_partitions_that_are_added_are_read_too(
         assert ask("consume", topic, "-n", "1") == "new\n"
 
 
-@pytest.mark.thorough
 def test_reading_to_the_end_fails_when_the_broker_dies(run: Run, tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         run("-b", broker.bootstrap, "topics", "create", "t", "-p", "1")

@@ -24,6 +24,8 @@ from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, wait_until, write
 from tests.registry.serving import serving
 
+pytestmark = pytest.mark.thorough
+
 NOTES = [{"n": 2**62, "text": "=1+1"}, {"n": -3, "text": 'a,"\x1b\n'}, {"text": ""}]
 SELECT = "select n, text from notes"
 
@@ -159,7 +161,6 @@ def test_topics_columns_and_keywords_are_completed(cluster):
         assert "select" in completed("sel|")
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     "arguments",
     [["--follow", SELECT], ["select 1; select sum(hash(range)) from range(1e15::bigint), notes"]],
@@ -195,7 +196,6 @@ hourly.to("hours")
 """
 
 
-@pytest.mark.thorough
 def test_the_tables_of_an_app_can_be_joined_with_topics(
     run, ask, flowlog_broker, tmp_path, monkeypatch
 ):

@@ -15,6 +15,8 @@ from tests.conformance.probe import CASES
 from tests.conformance.recording import load
 from tests.conformance.running import common, served_versions, tell_all
 
+pytestmark = pytest.mark.thorough
+
 NOT_TOLD = {
     17: "needs a broker with users",
     36: "needs a broker with users",

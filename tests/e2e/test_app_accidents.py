@@ -30,6 +30,8 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
 
+pytestmark = pytest.mark.thorough
+
 
 class Counter:
     """An app that counts keys, directly or behind a repartition topic."""
@@ -79,7 +81,6 @@ def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield broker.bootstrap
 
 
-@pytest.mark.thorough
 def test_a_changelog_that_is_not_compacted_is_refused_and_so_is_its_loss(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -97,7 +98,6 @@ def test_a_changelog_that_is_not_compacted_is_refused_and_so_is_its_loss(
     assert app.refusal() == "INPUT_MISSING"
 
 
-@pytest.mark.thorough
 def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: Path) -> None:
     app = Counter(bootstrap, tmp_path).run_once()
     delete_topic(app.cluster, app.changelog)
@@ -105,7 +105,6 @@ def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: 
     assert app.refusal() == "TOPIC_DELETED"
 
 
-@pytest.mark.thorough
 def test_a_commit_does_not_wait_for_a_changelog_that_was_deleted(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -157,7 +156,6 @@ def test_a_topic_that_differs_from_its_config_is_reported(
     assert f"topics alter {name} -s retention.ms=-1" in warning
 
 
-@pytest.mark.thorough
 def test_offsets_that_were_set_back_with_their_metadata_are_refused(
     bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -180,7 +178,6 @@ def test_deleted_offsets_before_a_repartition_are_refused(bootstrap: str, tmp_pa
 
 
 @pytest.mark.parametrize("keeps_running", [True, pytest.param(False, marks=pytest.mark.slow)])
-@pytest.mark.thorough
 def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
     tmp_path: Path, keeps_running: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -214,7 +211,6 @@ def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
     assert "commits that the cluster has lost" in caplog.text
 
 
-@pytest.mark.thorough
 def test_results_that_their_topics_refuse_become_dead_letters(
     bootstrap: str, tmp_path: Path
 ) -> None:

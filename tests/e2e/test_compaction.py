@@ -14,6 +14,8 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.waiting import ask_committed, wait_until
 
+pytestmark = pytest.mark.thorough
+
 KEYS = 20
 UPDATES = 4_000
 CONFIGS = {
@@ -94,7 +96,6 @@ def test_each_key_keeps_its_last_value_at_its_offset(broker: BrokerProcess, code
     assert all(rows[m.offset()][0] == m.key().decode() for m in messages)
 
 
-@pytest.mark.thorough
 def test_it_goes_on_over_a_kill(broker: BrokerProcess) -> None:
     make_topic(broker, "table")
     rows = [(f"key-{i % KEYS}", f"value-{i}") for i in range(UPDATES)]
@@ -121,7 +122,6 @@ def test_a_topic_with_deletion_alone_keeps_all(broker: BrokerProcess) -> None:
     assert len(read_all(broker, "events")) == UPDATES
 
 
-@pytest.mark.thorough
 def test_committed_offsets_are_compacted_and_kept(broker: BrokerProcess) -> None:
     make_topic(broker, "table")
     consumer = ck.Consumer(
@@ -145,7 +145,6 @@ def test_committed_offsets_are_compacted_and_kept(broker: BrokerProcess) -> None
     assert committed.offset == 999
 
 
-@pytest.mark.thorough
 def test_a_tombstone_is_kept_until_every_replica_has_it(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path, {"log.cleaner.backoff.ms": "100"}) as cluster:
         first, _, third = cluster.brokers.values()

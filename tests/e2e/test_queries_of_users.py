@@ -16,7 +16,7 @@ from flowlog.errors import ConfigError
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.own_broker import flowlog_broker as flowlog_broker
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,6 @@ def workers(
 
 
 @pytest.mark.parametrize("kind", KEYS)
-@pytest.mark.thorough
 def test_every_worker_finds_every_key(
     workers: list[tuple[RunningWorker, dict[str, Any]]], kind: str
 ) -> None:
@@ -115,7 +114,6 @@ def test_every_worker_finds_every_key(
                 assert (answer["key"], answer["value"]) == (entry["key"], 1)
 
 
-@pytest.mark.thorough
 def test_bytes_that_are_no_text_can_be_asked_for_in_a_url(
     workers: list[tuple[RunningWorker, dict[str, Any]]],
 ) -> None:

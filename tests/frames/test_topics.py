@@ -15,6 +15,8 @@ from flowlog.frames.source import ColumnsChangedError, Selection
 from tests.frames.logs import START_MS, cluster_of, opened, producer_of, send, wait_until, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster(flowlog_broker):

@@ -23,6 +23,8 @@ from tests.io.lake import LATEST, NOTHING, Everything, batch_of, numbers, run_of
 from tests.servers.postgres import PostgresServer
 from tests.servers.s3 import BUCKET, S3Server
 
+pytestmark = pytest.mark.thorough
+
 
 class Lake:
     def __init__(self, folder, **more):
@@ -71,7 +73,6 @@ def test_values_come_back_exactly_and_offsets_outlive_their_snapshots(lake):
     assert [Everything(**row) for row in lake.rows()] == values
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("is_partitioned", [False, True])
 def test_a_table_is_upserted_and_deleted_by_key(lake, is_partitioned):
     rng, model, offset = random.Random(1), {}, None
@@ -262,7 +263,6 @@ class Visit(msgspec.Struct):
     at: datetime
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("column", "transform"),
     [("at", "day"), ("at", "hour"), ("key", "bucket[4]"), ("key", "truncate[1]")],
@@ -339,7 +339,6 @@ def test_a_diagnosis_checks_the_columns_and_creates_nothing(tmp_path):
         list(sink.diagnose(run_of(str)))
 
 
-@pytest.mark.thorough
 def test_a_rollback_is_warned_of_once(lake, caplog):
     with lake.sink().open(run_of()) as writer:
         for offset in range(4):

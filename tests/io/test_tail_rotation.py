@@ -14,6 +14,8 @@ from tests.io.driving import Driver
 from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Logrotate, PythonHandler
 from tests.io.seeded_disk import SeededDisk
 
+pytestmark = pytest.mark.thorough
+
 EXAMPLES = int(os.environ.get("FLOWLOG_EXAMPLES", "1"))
 PROGRAMS = {
     "slow copytruncate": CopyTruncate,

@@ -13,6 +13,8 @@ from tests.frames.logs import START_MS, cluster_of, wait_until, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking, rows_of
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def cluster(flowlog_broker):

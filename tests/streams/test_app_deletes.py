@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 
+pytestmark = pytest.mark.thorough
+
 
 @dataclass
 class User:

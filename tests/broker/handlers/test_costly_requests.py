@@ -25,7 +25,7 @@ from tests.broker.raw_client import RawClient
 from tests.broker.test_long_requests import LISTS, Turns, request_with, version_with
 from tests.broker.test_slow_clients import connection_of
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 
 
 async def test_too_many_partitions_are_refused_before_all_are_planned(

@@ -27,6 +27,8 @@ from flowlog.records.record import Record
 from tests.broker.storage.conftest import NOW_MS, LogHome
 from tests.fakes.files import MemoryFiles
 
+pytestmark = pytest.mark.thorough
+
 SMALL = replace(LogConfig(), segment_bytes=2000, index_interval_bytes=200)
 LEADER_EPOCH_AT = range(12, 16)
 

@@ -5,12 +5,16 @@ from __future__ import annotations
 import random
 from uuid import UUID
 
+import pytest
+
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from tests.fakes.files import MemoryFiles
+
+pytestmark = pytest.mark.thorough
 
 CLICKS = UUID(int=700)
 

@@ -28,6 +28,8 @@ from flowlog.records.record import Record
 
 from .conftest import CONFIG, NOW_MS, PARTITION, ROOT, TOPIC_ID, Place, append_some, make_place
 
+pytestmark = pytest.mark.thorough
+
 ID = encode_topic_id(TOPIC_ID)
 PROTECTED = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", EPOCH_CHECKPOINT)
 """Kinds of files in which no bit can turn without being noticed."""
