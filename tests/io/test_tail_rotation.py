@@ -134,9 +134,7 @@ def test_a_seed_decides_the_times_and_the_order(tmp_path, monkeypatch):
     assert run("first") == run("second")
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(one, marks=pytest.mark.thorough) for one in range(1, 4 * EXAMPLES))]
-)
+@pytest.mark.parametrize("seed", range(4 * EXAMPLES))
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_each_line_is_read_once(name, seed, tmp_path, monkeypatch):
     check_each_line_is_read_once(PROGRAMS[name], f"{name} {seed}", tmp_path, monkeypatch)
