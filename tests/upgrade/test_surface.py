@@ -118,8 +118,10 @@ def run_tests_of(commit, tmp_path, *patterns):
     for path in files:
         guard_imports(path)
     shutil.copy(HERE / "moved_internals.py", copy)
-    # This helper is made of internals, so only the working tree's version fits.
-    shutil.copy(HERE.parent / "streams" / "sandbox.py", copy / "tests" / "streams")
+    # These helpers are made of internals, so only the working tree's versions fit.
+    for helper in "streams/sandbox.py", "streams/simulation/commands.py":
+        if (target := copy / "tests" / helper).parent.is_dir():
+            shutil.copy(HERE.parent / helper, target)
     report = run(
         *(sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"),
         *("-p", "moved_internals", "-rfs", *["--hypothesis-profile=fixed"] * (commit != FIRST)),
