@@ -17,6 +17,8 @@ EXTENDED_FORMAT: Final = 3
 walks over rows, erasures, a placement, or a version with kept stores or deferred records."""
 DUE_FORMAT: Final = 4
 """Of commits, only while a step owes results: an earlier release would never emit them."""
+LAYOUT_FORMAT: Final = 5
+"""Of commits, only while the task's stores have packs of a join, sessions by their start, or panes."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""
 

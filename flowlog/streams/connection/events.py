@@ -56,6 +56,10 @@ class ChangeEvents:
             topic = connection.topology.changelog_of(node)
             name = f"{crc32(f'{topic} {connection.identity(topic).topic_id}'.encode()):08x}"
             after = _resume_at(connection, topic, name, last_id) if last_id else None
+            if node.layout.log_form is not None:
+                after = (
+                    None  # Compaction may have removed the ends that the client's sessions have.
+                )
             snapshot = after is None if last_id else snapshot
             source = TableChanges(
                 connection, node, snapshot=snapshot, after=after, is_in_worker=True

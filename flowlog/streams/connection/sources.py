@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from math import inf
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import split_span_store_key, split_store_key
 from flowlog.streams.windows.kinds import SpanWindow
+from flowlog.streams.windows.session_log import SessionRecords
 
 from .connection import Connection, Start
 from .feed_guard import FeedGuard
@@ -104,6 +106,9 @@ class TableChanges:
         self._window = window_of(node)
         self._layout = node.layout
         self._after = after
+        self._sessions = SessionRecords() if node.layout.log_form else None
+        stages = (one for part in connection.topology.sub_topologies for one in part.stages)
+        self._delay_ms = max((one.delay_ms or 0 for one in stages if one.node is node), default=0)
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
         self._read: Offsets = {}
@@ -125,7 +130,7 @@ class TableChanges:
                 code="FEED_OVERTAKEN",
                 hint="start again with a snapshot, once the app runs",
             )
-        records = [record for record in batch.records if self._is_row(record.key)]
+        records = [one for one in self._by_end(batch.records) if self._is_row(one.key)]
         if records and self._guard:
             self._guard.check_types()
         if self._rows is None:
@@ -173,6 +178,18 @@ class TableChanges:
                 hint="a producer wrote something else there; the feed goes on with the next row",
             ) from error
         return key if change.window is None else Windowed(key, *change.window), value
+
+    def _by_end(self, records: list[ReceivedRecord]) -> list[ReceivedRecord]:
+        """See `SessionRecords`. A closed session may still be merged for one more gap."""
+        if (sessions := self._sessions) is None or self._window is None:
+            return records
+        if self._rows is None:
+            sessions.forget_closed(2 * self._window.wait_ms + self._delay_ms)
+        return [
+            replace(one, key=key, value=value)
+            for one in records
+            for key, value, _ in sessions.of(one.partition, (one.key, one.value, one.timestamp_ms))
+        ]
 
     def _is_new_split(self, record: ReceivedRecord) -> bool:
         is_split = bool(record.headers) and SPLIT_HEADER in dict(record.headers)

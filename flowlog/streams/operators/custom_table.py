@@ -17,8 +17,8 @@ from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 from flowlog.streams.windows.keys import (
     HIDDEN,
+    HIDDEN_BEGIN,
     HIDDEN_END,
-    WINDOWS_END,
     changelog_key_of_store,
     flagged,
     pack_start,
@@ -43,7 +43,7 @@ class CustomTable(WindowTable):
         self._custom = window
         self._ends = {
             split_store_key(unflagged(key))[0]: int(unpack_value(stored)[1])
-            for key, stored in store.scan(WINDOWS_END, HIDDEN_END)
+            for key, stored in store.scan(HIDDEN_BEGIN, HIDDEN_END)
         }
         self._starts = sorted(self._ends)
         self._last = 0, 0

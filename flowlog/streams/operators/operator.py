@@ -11,7 +11,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, ClassVar
 
+from flowlog.streams.state.budget import row_bytes
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
+from flowlog.streams.state.store import Change
 
 from .column_batch import Group
 from .group_fold import GroupUpdate
@@ -43,6 +45,8 @@ class Operator:
         commits in between, and does not call `advance` until it is None again."""
         self.is_expiring = False
         """Whether it has deleted only some of its expired rows, so that a commit is due."""
+        self.may_use_new_layout = False
+        """Whether it may store rows of `LAYOUT_FORMAT`; if not, it converts them. The task sets it."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
         self.fired_ms = -1
@@ -100,6 +104,19 @@ class Operator:
         for an operator that other steps refer to.
         """
         return False
+
+    @property
+    def has_new_layout(self) -> bool:
+        """Whether its store has rows of `LAYOUT_FORMAT`, once the last flush is written."""
+        return False
+
+    def cached_count(self) -> int:
+        """How many rows it has in memory."""
+        return 0
+
+    def row_bytes(self, changes: Sequence[Change]) -> int:
+        """Estimate the memory that one of these rows takes, given a flush's changes."""
+        return row_bytes(changes)
 
     def expired_count(self) -> int:
         """The part of `dirty_count` that is rows to delete, which take no new memory."""

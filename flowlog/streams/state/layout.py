@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
-from .store import prefix_end
+from .entry import Flushed, unpack_value
+from .store import Store, prefix_end
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +47,18 @@ class Retention:
         return self.time_of(row_key) + self.kept_ms <= stream_time_ms
 
 
+class Packing(Protocol):
+    """Reads the value of a row that holds the data of several keys."""
+
+    def owners(self, value: bytes) -> Collection[bytes]:
+        """These keys."""
+        ...
+
+    def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:
+        """The value with only some of the keys; None if none is left."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class RowKind:
     """The rows whose keys in the store lie from `begin` on and below `end` (None: to the last).
@@ -53,6 +66,8 @@ class RowKind:
     owner: reads the record's key from a row's key in the store; or `PARTITION`.
     emitted_keys: given a row's key and stored value, the keys under which the outputs may have it.
         An erasure deletes these. None if there are none, or the operator emits its own deletes.
+    packing: if the row has the data of several keys. A repartition or an erasure then splits it.
+    is_derived: its `LogForm` writes and deletes it, together with the row that it belongs to.
     """
 
     name: str
@@ -61,6 +76,8 @@ class RowKind:
     begin: bytes = b""
     end: bytes | None = None
     emitted_keys: Callable[[bytes, bytes], Iterable[bytes]] | None = None
+    packing: Packing | None = None
+    is_derived: bool = False
 
     def has(self, row_key: bytes) -> bool:
         return self.begin <= row_key and (self.end is None or row_key < self.end)
@@ -78,6 +95,23 @@ class KeyForm(NamedTuple):
     to_store: Callable[[bytes], bytes]
 
 
+class LogForm(Protocol):
+    """Translates between one store and a changelog that has some of its rows in another form."""
+
+    has_rows: bool
+    """Whether the store has such rows, as far as it has seen."""
+    is_misread: bool
+    """Whether a standby of an earlier release has stored such records as they are."""
+
+    def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
+        """Change what a commit writes. Unless the form `is_allowed`, some rows give it up."""
+        ...
+
+    def read(self, rows: dict[bytes, bytes | None]) -> None:
+        """Turn the last records of the changelog's keys into the changes of the store."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class StoreLayout:
     """All kinds of row in one store. Their ranges do not overlap.
@@ -87,6 +121,7 @@ class StoreLayout:
     others: the operator's own entries.
     changelog: the keys in the changelog; None if they are the same.
     emitted: the keys of the `main` rows in the outputs; None if they only lack the prefix `begin`.
+    log_form: makes the `LogForm` of a store, if it needs one. It reads the store during a restore.
     window_bytes: see `Node.window_bytes`. They are no part of the key that has chosen the partition.
     """
 
@@ -95,6 +130,7 @@ class StoreLayout:
     others: tuple[RowKind, ...] = ()
     changelog: KeyForm | None = None
     emitted: KeyForm | None = None
+    log_form: Callable[[Store], LogForm] | None = None
     window_bytes: int = 0
 
     @property
@@ -117,7 +153,27 @@ class StoreLayout:
     def owner_of(self, row_key: bytes) -> bytes | None:
         """The record key that has chosen the row's partition, or `PARTITION`."""
         owner = (self.main if self.main.has(row_key) else self.kind_of(row_key)).owner
-        return PARTITION if owner is None else owner(row_key)[: -self.window_bytes or None]
+        return PARTITION if owner is None else self.partitioning_key(owner(row_key))
+
+    def partitioning_key(self, key: bytes) -> bytes:
+        return key[: -self.window_bytes or None]
+
+    def packing_of(self, row_key: bytes) -> Packing | None:
+        packed = (kind for kind in self.others if kind.packing and kind.has(row_key))
+        return next((kind.packing for kind in packed), None)
+
+    def belongs_to(self, row_key: bytes, stored: bytes, keys: Collection[bytes]) -> bool:
+        """Whether a row has data of one of these keys."""
+        if (owner := self.owner_of(row_key)) is not PARTITION:
+            return owner in keys
+        packing = self.packing_of(row_key)
+        owners = packing.owners(unpack_value(stored)[1]) if packing else ()
+        return any(self.partitioning_key(key) in keys for key in owners)
+
+    def value_without(self, row_key: bytes, value: bytes, keys: Collection[bytes]) -> bytes | None:
+        """What is left of a row that `belongs_to` these keys, once they are erased."""
+        packing = self.packing_of(row_key)
+        return packing and packing.only(value, lambda key: self.partitioning_key(key) not in keys)
 
     def owners_in_changelog(self, keys: Collection[bytes]) -> Collection[bytes | None]:
         """`owner_of` for many rows of the changelog."""
@@ -128,7 +184,7 @@ class StoreLayout:
 
     def row_keys_of(self, kind: RowKind, keys: Iterable[bytes]) -> Iterator[bytes] | None:
         """Where these keys would have rows of a kind; None if only a scan can find them."""
-        if kind.owner is PARTITION:
+        if kind.is_derived or (kind.owner is PARTITION and kind.packing is None):
             return iter(())
         is_exact = kind.owner == KeyAfter(len(kind.begin)) and not self.window_bytes
         return (kind.begin + key for key in keys) if is_exact else None

@@ -69,6 +69,13 @@ def start_over_if_stale(store: Store, name: str, now_ms: int) -> None:
         start_over(store, now_ms)
 
 
+def start_over_if_misread(store: Store, node: StoreNode, now_ms: int) -> None:
+    """Call this before a store is restored; see `LogForm.is_misread`."""
+    if node.layout.log_form is not None and node.layout.log_form(store).is_misread:
+        log.info("the local state of %s is of an earlier release: restoring it anew", node.name)
+        start_over(store, now_ms)
+
+
 class Restoring:
     """One store's restore. The records are committed ones, from the store's position on."""
 
@@ -78,6 +85,7 @@ class Restoring:
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
         self._key_form = node.layout.changelog
+        self._log_form = node.layout.log_form and node.layout.log_form(store)
 
     def apply(self, messages: Sequence[Any]) -> None:
         """Write a batch of changelog records to the store."""
@@ -89,6 +97,8 @@ class Restoring:
             self._inputs = decode_inputs(unpack_value(inputs)[1])
         if self._key_form is not None:
             rows = dict(zip(map(self._key_form.to_store, rows), rows.values(), strict=True))
+        if self._log_form is not None:
+            self._log_form.read(rows)
         self._store.write(rows.items(), self._position(messages[-1].offset() + 1))
 
     def finish(self, end_offset: int, now_ms: int) -> None:

@@ -15,7 +15,14 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from flowlog.streams.formats import DUE_FORMAT, EXTENDED_FORMAT, FORMAT, UNNUMBERED, check_format
+from flowlog.streams.formats import (
+    DUE_FORMAT,
+    EXTENDED_FORMAT,
+    FORMAT,
+    LAYOUT_FORMAT,
+    UNNUMBERED,
+    check_format,
+)
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 from .erasures import NO_ERASURE, ErasureProgress
@@ -106,6 +113,15 @@ class ResyncProgress(msgspec.Struct, frozen=True, array_like=True, order=True):
 NO_RESYNC: Final = ResyncProgress()
 
 
+class LayoutUse(IntEnum):
+    """What a commit says about the rows of `LAYOUT_FORMAT`; see `jobs.layouts`."""
+
+    UNKNOWN = 0
+    READABLE = 1
+    """The task's worker could read them."""
+    STORED = 2
+
+
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """A task's position besides its offsets.
 
@@ -142,6 +158,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     migrations: the `migrations_id` of the code that committed it.
+    layouts: only if the app has a step that can use them.
     format: the one that it was read in. No task may start from format 1; see `control/startup/upgrade`.
     """
 
@@ -177,6 +194,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
     migrations: str = msgspec.field(default="", name="mg")
+    layouts: LayoutUse = msgspec.field(default=LayoutUse.UNKNOWN, name="ly")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
     def has_filled(self, target: str) -> bool:
@@ -227,6 +245,8 @@ def encode_position(position: TaskPosition) -> str:
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
     is_extended = position.walks or position.migrations or position.erasure.number
     number = DUE_FORMAT if position.due else EXTENDED_FORMAT if is_extended else FORMAT
+    if position.layouts is LayoutUse.STORED:
+        number = LAYOUT_FORMAT
     return f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
 
 
@@ -245,7 +265,7 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
         check_format(
             msgspec.json.decode(metadata, type=_Numbered).format,
             "the app's last commit",
-            DUE_FORMAT,
+            LAYOUT_FORMAT,
         )
         position = msgspec.json.decode(metadata, type=TaskPosition)
         if not position.definition:

@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 from flowlog.streams.operators.foreign_key_join import result_key
-from flowlog.streams.windows.keys import HIDDEN, SPAN_BYTES, START_BYTES, SUFFIX_BYTES
+from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES, SUFFIX_BYTES, WINDOWS_END
 
 from .changelog import INPUTS_KEY
 
@@ -54,7 +54,7 @@ def emitted_key(key: bytes | None, layout: RowLayout) -> bytes | None:
     if layout == "foreign key":
         head = result_key(b"")
         return key[len(head) :] if key.startswith(head) else None
-    if key[-SUFFIX_BYTES if layout == "grid" else -SPAN_BYTES] >= HIDDEN:
+    if key[-SUFFIX_BYTES if layout == "grid" else -SPAN_BYTES] >= WINDOWS_END[0]:
         return None
     if layout == "grid":
         return key[: START_BYTES - SUFFIX_BYTES]

@@ -46,6 +46,7 @@ def start_position(
         stores=tuple(dict.fromkeys(name for one in oldest_first for name in one.stores)),
         own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
         command_senders=tuple({name for one in oldest_first for name in one.command_senders}),
+        layouts=max(one.layouts for one in oldest_first),
         jumps=(),
         walks=_walks(oldest_first),
         due=tuple({due.step: due for one in oldest_first for due in one.due}.values()),

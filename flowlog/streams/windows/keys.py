@@ -32,8 +32,13 @@ SPAN_BYTES: Final = _SPAN.size
 
 HIDDEN: Final = 0x40
 WAITING: Final = 0x80
-WINDOWS_END: Final = bytes([HIDDEN])
+NEW_ROWS: Final = b"\x3fflowlog"
+"""In place of a key's first time, it marks the rows of `session_log` and `panes`. To 0.2.0 they are visible."""
+UNREADABLE: Final = b"\xc1\xff"
+"""It begins the values of these rows in the changelog: no text, number, JSON or msgpack does."""
+WINDOWS_END: Final = NEW_ROWS
 """The exclusive upper bound of the keys of visible windows."""
+HIDDEN_BEGIN: Final = bytes([HIDDEN])
 HIDDEN_END: Final = bytes([WAITING])
 
 pack_start = _START.pack

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from typing import Final
 
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.layout import (
@@ -18,7 +19,9 @@ from flowlog.streams.state.layout import (
 )
 
 from .keys import (
+    HIDDEN_BEGIN,
     HIDDEN_END,
+    NEW_ROWS,
     SPAN_BYTES,
     START_BYTES,
     WINDOWS_END,
@@ -31,10 +34,14 @@ from .keys import (
     unflagged,
 )
 from .kinds import CustomWindow, GridWindow, SessionWindow, SlidingWindow, SpanWindow, WindowKind
+from .session_log import SessionLog
+
+_FAILING_FORMATS: Final = ("json", "agg", "int", "float", "str")
+"""Those in which no state begins with `UNREADABLE`."""
 
 
-def window_layout(window: WindowKind) -> StoreLayout:
-    """For a table with such windows."""
+def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
+    """For a table with such windows, and with states of this format."""
     emitted, retention = _emitted_form(window), _retention(window)
     if isinstance(window, SpanWindow):
         owner = KeyAfter(SPAN_BYTES)
@@ -54,11 +61,19 @@ def window_layout(window: WindowKind) -> StoreLayout:
     hidden = None
     others = [RowKind("waiting change", owner, Expiry.WHEN_DUE, HIDDEN_END, None, waiting_keys)]
     if isinstance(window, SlidingWindow):
-        hidden = RowKind("hidden window", owner, retention, WINDOWS_END, HIDDEN_END)
+        hidden = RowKind("hidden window", owner, retention, HIDDEN_BEGIN, HIDDEN_END)
     if isinstance(window, CustomWindow):
-        others.append(RowKind("end of a window", PARTITION, retention, WINDOWS_END, HIDDEN_END))
+        others.append(RowKind("end of a window", PARTITION, retention, HIDDEN_BEGIN, HIDDEN_END))
+    log_form = None
+    if isinstance(window, SessionWindow) and state_format in _FAILING_FORMATS:
+        log_form = partial(SessionLog, window.wait_ms)
+        others.append(
+            RowKind(
+                "name of a session", owner, Expiry.WHEN_DUE, NEW_ROWS, HIDDEN_BEGIN, is_derived=True
+            )
+        )
     main = RowKind("window", owner, retention, b"", WINDOWS_END, own_key)
-    return StoreLayout(main, hidden, tuple(others), changelog, emitted)
+    return StoreLayout(main, hidden, tuple(others), changelog, emitted, log_form)
 
 
 def rows_layout(window: WindowKind | None) -> StoreLayout:

@@ -17,7 +17,8 @@ from flowlog.streams.runtime.steps.stages import OperatorStage
 from flowlog.streams.state import budget
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.layout import PARTITION, Expiry
-from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.state.memory import MemoryStore
+from flowlog.streams.stored.changelog import Restoring
 from flowlog.streams.transports.memory.cluster import VirtualClock
 from flowlog.streams.windows.emit import When
 from flowlog.testing.workers import QUIET_S, Faults, WorkerSimulation
@@ -237,20 +238,27 @@ class Scenario(ExitStack):
         for topology, task, node, rows in self.stores():
             layout, where = node.layout, f"{node.name}, partition {task.partition}"
             logs = self.simulation.cluster.topics[topology.changelog_of(node)]
-            logged = {one.key(): one.value() for one in logs[task.partition].read()[0]}
-            logged.pop(INPUTS_KEY, None)
-            assert {
-                layout.changelog_key(at): unpack_value(stored)[1] for at, stored in rows.items()
-            } == {key: value for key, value in logged.items() if value is not None}, where
-            for at in rows:
-                kind, owner = layout.kind_of(at), layout.owner_of(at)
+            restored = MemoryStore()
+            for one in logs[task.partition].read()[0]:
+                Restoring(node, restored, -1).apply([one])
+            assert states_of(rows.items()) == states_of(restored.scan(b"", None)), where
+            for at, stored in rows.items():
+                kind = layout.kind_of(at)
                 self.seen_kinds.add(kind.name)
                 assert layout.row_key_of_changelog(layout.changelog_key(at)) == at, where
-                if owner is not PARTITION:
+                packing = kind.packing
+                owners = (
+                    packing.owners(unpack_value(stored)[1]) if packing else [layout.owner_of(at)]
+                )
+                for owner in set(owners) - {PARTITION}:
                     assert owner.decode() in (*KEYS, *BEATS, ERASED, *GROUPS), (where, at)
                     assert partition_of(owner, len(logs)) == task.partition, (where, at)
-                if is_over and owner and owner.decode() in (*KEYS, ERASED):
-                    assert kind.expiry is Expiry.NEVER, f"{where}: {at} has not expired"
+                    if is_over and owner.decode() in (*KEYS, ERASED):
+                        assert kind.expiry is Expiry.NEVER, f"{where}: {at} has not expired"
+
+
+def states_of(rows):
+    return {at: unpack_value(stored)[1] for at, stored in rows}
 
 
 # The disturbances. The second part of the input is on its way when one is called.

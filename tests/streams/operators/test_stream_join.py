@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import cycle
 from typing import Any, Literal
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowlog.streams.operators import join_buffer
 from flowlog.streams.operators.rows import LEFT, RIGHT, How, Joined, Row
 from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.serdes.resolve import serde_for
@@ -32,7 +34,8 @@ def refuse(error: Exception, _row: Row) -> None:
 
 def make(store: MemoryStore, bounds: Bounds, stream_time_ms: int = -1, **options: Any) -> Any:
     options.setdefault("on_failure", refuse)
-    return StreamJoin(
+    packs = options.pop("packs", False)
+    join = StreamJoin(
         store,
         options.pop("left", STR),
         options.pop("right", STR),
@@ -44,6 +47,8 @@ def make(store: MemoryStore, bounds: Bounds, stream_time_ms: int = -1, **options
         stream_time_ms=stream_time_ms,
         **options,
     )
+    join.may_use_new_layout = packs
+    return join
 
 
 def row(key: str | None, value: Any, timestamp_ms: int, stream_time_ms: int | None = None) -> Row:
@@ -57,12 +62,22 @@ def short(results: Sequence[Joined]) -> list[tuple[Any, int]]:
 
 
 def commit(join: StreamJoin, store: MemoryStore) -> int:
-    dirty_count = join.dirty_count()
+    dirty_count, had_packs = join.dirty_count(), join.has_new_layout
     flushed = join.flush()
-    assert len(flushed.changes) <= dirty_count
+    assert len(flushed.changes) <= dirty_count or had_packs
     assert [key for key, _ in flushed.changes] == [key for key, _, _ in flushed.changelog]
     count = len(flushed.changes)
     write(store, flushed.changes, join)
+    return count
+
+
+def drain(join: StreamJoin, store: MemoryStore, stream_time_ms: int = 0) -> int:
+    """Commit for as long as the join asks for it."""
+    count = commit(join, store)
+    while join.is_expiring:
+        if stream_time_ms:
+            assert join.advance(stream_time_ms) == []
+        count += commit(join, store)
     return count
 
 
@@ -179,7 +194,8 @@ def test_an_expired_row_is_deleted_once_even_if_its_key_was_evicted() -> None:
     assert commit(join, store) == 2
     for stream_time_ms in (22, 100):
         join.advance(stream_time_ms)
-    assert commit(join, store) == 2
+    assert drain(join, store) == 2
+    assert list(store.scan(b"", None)) == []
 
 
 def test_rows_that_come_and_go_between_commits_are_never_written() -> None:
@@ -230,6 +246,91 @@ def test_a_row_that_was_handed_on_alone_does_not_come_back_from_the_store() -> N
     assert short(join.advance(11)) == [("a+None", 0)]
     write(store, changes, join)
     assert short(join.process([row("k", "x", 5, 11)], RIGHT)) == [("b+x", 9)]
+
+
+def trickle(join: StreamJoin, store: MemoryStore, times: range) -> list[Change]:
+    """A commit for each row, and each row with a key of its own."""
+    changes: list[Change] = []
+    for time_ms in times:
+        join.process([row(f"k{time_ms}", "a", time_ms)], LEFT)
+        join.advance(time_ms)
+        changes += (flushed := join.flush().changes)
+        write(store, flushed, join)
+    return changes
+
+
+def test_a_trickle_reuses_its_slots_and_writes_no_deletes() -> None:
+    store = MemoryStore()
+    changes = trickle(make(store, Bounds(), packs=True), store, range(500))
+    assert len(changes) == 500
+    assert len({key for key, _ in changes}) == 21
+    assert all(value is not None for _, value in changes)
+
+
+def test_packs_become_single_rows_when_they_are_not_allowed_any_more() -> None:
+    store, plain = MemoryStore(), MemoryStore()
+    trickle(make(store, Bounds(), packs=True), store, range(15))
+    trickle(make(plain, Bounds()), plain, range(15))
+    join = make(store, Bounds(), 14)
+    join.step_rows = 4
+    assert join.has_new_layout
+    assert commit(join, store) == 8
+    drain(join, store)
+    assert not join.has_new_layout
+    assert list(store.scan(b"", None)) == list(plain.scan(b"", None))
+
+
+def test_a_record_reads_only_the_rows_that_it_joins() -> None:
+    class Counting(MemoryStore):
+        read_count = 0
+
+        def scan(self, begin: bytes, end: bytes | None) -> Any:
+            for found in super().scan(begin, end):
+                self.read_count += 1
+                yield found
+
+    store = Counting()
+    join = make(store, Bounds(before_ms=1, after_ms=1, grace_ms=1000), cache_entries=10, packs=True)
+    for side in (LEFT, RIGHT):
+        join.process([row("k", "a", time_ms, 999) for time_ms in range(1000)], side)
+    join.advance(999)
+    commit(join, store)
+    store.read_count = 0
+    assert len(join.process([row("k", "b", 500, 999)], LEFT)) == 3
+    assert store.read_count == 3
+    assert join.cached_count() <= 11
+
+
+@pytest.mark.parametrize("cache_entries", [0, 1000])
+def test_a_commit_deletes_a_bounded_number_of_expired_rows(cache_entries: int, monkeypatch) -> None:
+    monkeypatch.setattr(join_buffer, "BATCH_ROWS", 5)
+    store = MemoryStore()
+    join = make(store, Bounds(), cache_entries=cache_entries)
+    join.process([row(f"k{n}", "a", 1) for n in range(100)], LEFT)
+    join.advance(1)
+    commit(join, store)
+    join.step_rows, counts = 10, []
+    while not counts or join.is_expiring:
+        join.advance(100)
+        counts.append(commit(join, store))
+    assert (sum(counts), max(counts)) == (100, 10)
+
+
+def test_unmatched_rows_come_in_steps_and_a_new_operator_emits_the_rest() -> None:
+    store = MemoryStore()
+    join = make(store, Bounds("outer", before_ms=30), packs=True)
+    join.process([row(f"r{n}", f"{n}", n, 20) for n in range(6)], RIGHT)
+    assert join.advance(20) == []
+    join.step_rows = 2
+    join.process([row("overdue", "x", 2, 20)], LEFT)
+    emitted = short(join.advance(100))
+    assert len(emitted) < 7
+    commit(join, store)
+    join = make(store, Bounds("outer", before_ms=30), 20, packs=True)
+    join.resume_due(100, len(emitted))
+    emitted += short(join.take_due(100))
+    expected = [(f"None+{n}", n) for n in range(6)]
+    assert emitted == [*expected[:3], ("x+None", 2), *expected[3:]]
 
 
 # --- The model
@@ -306,10 +407,13 @@ runs = st.lists(
 )
 
 
-@given(all_bounds, runs, st.sampled_from([0, 3, 1000]))
+@given(
+    all_bounds, runs, st.sampled_from([0, 3, 8, 1000]), st.sampled_from(["+", "-", "++-", "--+++"])
+)
 def test_results_are_the_models_through_any_crashes(
-    bounds: Bounds, runs: list[tuple[list[Event], str]], cache_entries: int
+    bounds: Bounds, runs: list[tuple[list[Event], str]], cache_entries: int, packs: str
 ) -> None:
+    """`packs`: for each run in turn, whether it may write packs."""
     model, store = Model(bounds), MemoryStore()
     join = make(store, bounds, cache_entries=cache_entries)
     outputs: list[Any] = []
@@ -325,7 +429,8 @@ def test_results_are_the_models_through_any_crashes(
 
     expected: list[Any] = []
     number = 0
-    for events_of_run, then in runs:
+    for (events_of_run, then), sign in zip(runs, cycle(packs)):
+        join.may_use_new_layout = sign == "+"
         rows: list[tuple[int, Row]] = []
         for side, key, offset_ms, step_ms in sorted(events_of_run, key=lambda event: event[0]):
             now_ms += step_ms
@@ -360,7 +465,7 @@ def test_results_are_the_models_through_any_crashes(
         write(store, not_written, join)
     now_ms += 1000
     assert short(join.advance(now_ms)) == model.advance(now_ms)
-    commit(join, store)
+    drain(join, store, now_ms)
     assert list(store.scan(b"", None)) == []
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin
+from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.windows.session_log import SessionRecords
 
-from .changelog_reading import changelog_messages
+from .changelog_reading import changelog_messages, logged_rows
 
 _DIFFER: Final = "old IS NOT new OR (old IS NOT NULL AND old_ms IS NOT new_ms)"
 
@@ -27,8 +29,14 @@ class RowPair(NamedTuple):
 class ChangelogPair:
     """The latest rows of a store in two versions, as far as it has read. A missing topic is empty."""
 
-    def __init__(self, admin: Admin, old: str, new: str, *, by_partition: bool = False) -> None:
-        """`by_partition`: equal keys in different partitions are different rows."""
+    def __init__(
+        self, admin: Admin, old: str, new: str, *, by_partition: bool = False, is_raw: bool = False
+    ) -> None:
+        """`by_partition`: equal keys in different partitions are different rows.
+
+        `is_raw`: compare the records as they are, and not each session under its end.
+        """
+        self._sessions = None if is_raw else {old: SessionRecords(), new: SessionRecords()}
         self.old, self.new = old, new
         self.offsets: dict[Partition, int] = {}
         self._admin, self._by_partition = admin, by_partition
@@ -66,12 +74,16 @@ class ChangelogPair:
 
     def _read_rows(
         self, ranges: Mapping[Partition, OffsetRange], on_record: Callable[[], None]
-    ) -> Iterator[tuple[bytes, int, bytes | None, int]]:
+    ) -> Iterator[tuple[bytes | None, int, bytes | None, int]]:
         for one in changelog_messages(self._admin, ranges):
             on_record()
-            yield one.key(), one.partition() * self._by_partition, one.value(), one.timestamp()[1]
+            rows: Iterable[ChangelogRow] = [(one.key(), one.value(), one.timestamp()[1])]
+            if self._sessions is not None:
+                rows = logged_rows([one], self._sessions[one.topic()])
+            for key, value, time_ms in rows:
+                yield key, one.partition() * self._by_partition, value, time_ms
 
-    def forget_unread(self, keys: Iterator[bytes], topic: str) -> int:
+    def forget_unread(self, keys: Iterator[bytes | None], topic: str) -> int:
         """Leave out those of these keys for which one topic has had no record; return how many."""
         side = "old" if topic == self.old else "new"
         statement = f"DELETE FROM rows WHERE key = ? AND {side}_ms IS NULL"

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin
+from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.windows.session_log import SessionRecords
 
 
 def changelog_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) -> Iterator[Any]:
@@ -20,6 +22,12 @@ def changelog_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) ->
 def row_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) -> Iterator[Any]:
     """Only the rows and deletes."""
     return (one for one in changelog_messages(admin, ranges) if one.key() != INPUTS_KEY)
+
+
+def logged_rows(messages: Iterable[Any], sessions: SessionRecords) -> Iterator[ChangelogRow]:
+    """Key, value and timestamp of each record, with each session under its end."""
+    for one in messages:
+        yield from sessions.of(one.partition(), (one.key(), one.value(), one.timestamp()[1]))
 
 
 def row_batches(

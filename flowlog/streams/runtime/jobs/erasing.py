@@ -44,8 +44,8 @@ class RowSearch:
         while self._scans:
             node, scan = self._scans[0]
             keys = self.keys_by_step[node.served_step.name]
-            owner_of = node.layout.owner_of
-            self.found[node] += (at for at, _ in scan.batch(is_over) if owner_of(at) in keys)
+            belongs_to = node.layout.belongs_to
+            self.found[node] += (at for at, row in scan.batch(is_over) if belongs_to(at, row, keys))
             if scan.is_done:
                 self._scans.popleft()
             elif is_over():
@@ -71,7 +71,7 @@ def erase_rows(task: Task, search: RowSearch) -> None:
                 continue
         if rows:
             time_ms = max(1, task.stream_time_ms)
-            stage.erase(rows.keys(), node.layout, time_ms)
+            stage.erase(rows, search.keys_by_step[step.name], node.layout, time_ms)
             if node.children and (emitted := sorted(set(_emitted_keys(node.layout, rows)))):
                 deletes = [(key, Tombstone, time_ms, None, None) for key in emitted]
                 task.bind_rows(node, node.children)(deletes)

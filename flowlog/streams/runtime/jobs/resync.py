@@ -17,6 +17,7 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.bounded import BoundedReader
 from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
+from flowlog.streams.control.resources.changelog_reading import logged_rows
 from flowlog.streams.operators.foreign_key_join import result_of
 from flowlog.streams.records import Tombstone
 from flowlog.streams.runtime.tasks.shares import Share
@@ -26,6 +27,7 @@ from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor, TaskPosition
 from flowlog.streams.stored.resyncs import Resync, emitted_key
 from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.windows.session_log import SessionRecords
 
 from .barrier import Positions
 from .job import IsOver, Job, JobTools, Need, follow
@@ -173,6 +175,7 @@ class TaskResync:
         sinks = [one for one in self._node.children if one.written_topic and one.name in topics]
         self._emit = task.bind_rows(self._node, sinks) if sinks else None
         self._scan: RowScan | None = None
+        self._sessions = SessionRecords()
         self._closed_at_ms: int | None = None
         if request.earlier and task.partition in request.earlier.closed_at_ms:
             time_ms = request.earlier.closed_at_ms[task.partition]
@@ -200,9 +203,8 @@ class TaskResync:
         assert earlier is not None
         assert self._scratch is not None
         changes: list[Change] = []
-        for message in messages:
-            value, time_ms = message.value(), message.timestamp()[1]
-            if (key := emitted_key(message.key(), earlier.layout)) is None:
+        for logged_key, value, time_ms in logged_rows(messages, self._sessions):
+            if (key := emitted_key(logged_key, earlier.layout)) is None:
                 continue
             if value is not None and earlier.layout == "foreign key":
                 value = result_of(pack_value(time_ms, value))[1]

@@ -9,6 +9,7 @@ from .due_results import DueResultsJob
 from .erasure import ErasureJob
 from .history import HistoryJob
 from .index import IndexJob
+from .layouts import LayoutJob
 from .migration import MigrationJob
 from .replay import ReplayJob
 from .resync import ResyncJob
@@ -23,6 +24,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
+    LayoutJob: (),
 }
 """Due results, a migration and an erasure go through stored rows once, so no other job may change or emit rows meanwhile.
 A backfill gives new tables the records in their order, so no letter may get between them, and no window

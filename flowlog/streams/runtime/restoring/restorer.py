@@ -17,7 +17,12 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin, TopicPart, Transport, Work
 from flowlog.streams.refusals import input_missing
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
+from flowlog.streams.stored.changelog import (
+    Restoring,
+    start_over,
+    start_over_if_misread,
+    start_over_if_stale,
+)
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
 
@@ -181,6 +186,7 @@ class _Running:
         self._item = item
         self._end = log_range.end
         self._started_ms = now_ms
+        start_over_if_misread(item.store, item.node, now_ms)
         missing_count = log_range.end - item.store.position().changelog_offset
         if missing_count < 0:
             log.warning("%s ends before its store's offset: rebuilding the store", item.changelog)
@@ -199,7 +205,7 @@ class _Running:
         self._at = max(item.store.position().changelog_offset, log_range.start)
         self.start_offset = self._at
         self._restoring = Restoring(item.node, item.store, job.stream_time_ms)
-        self._may_load = self.remaining >= MANY_RECORDS
+        self._may_load = self.remaining >= MANY_RECORDS and item.node.layout.log_form is None
 
     @property
     def remaining(self) -> int:

@@ -33,7 +33,7 @@ from flowlog.streams.ports import (
     Work,
 )
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import Restoring, start_over_if_stale
+from flowlog.streams.stored.changelog import Restoring, start_over_if_misread, start_over_if_stale
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
 
@@ -267,6 +267,7 @@ class Standbys:
             # For example, two workers share a folder: the active store is already there.
             log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
+        start_over_if_misread(store, node, self._clock.now_ms())
         start_over_if_stale(store, node.name, self._clock.now_ms())
         restoring = Restoring(node, store, store.position().stream_time_ms)
         offset = store.position().changelog_offset

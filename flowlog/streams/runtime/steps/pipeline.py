@@ -97,7 +97,7 @@ class Pipeline:
         }
         self.operator_stages = list(self._operators)
         self.is_expiring = False
-        """Whether a step had expired rows left at the last commit."""
+        """Whether a step had rows left to delete or to convert at the last commit."""
         self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.takes_columns = False
@@ -260,7 +260,9 @@ class Pipeline:
         """
         if self.is_migrating:
             while self.migrated:
-                self._add_flushed(*self.migrated.popitem(), inputs)
+                name, flushed = self.migrated.popitem()
+                next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
+                self._add_flushed(name, flushed, inputs)
             return True
         first, self._flush_at = self._flush_at or 0, None
         for at, stage in enumerate(self._in_order[first:], first):
@@ -292,7 +294,7 @@ class Pipeline:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             if not self.is_migrating:
                 stage.written(self._around.memory)
-        self.is_expiring = any(one.operator.is_expiring for one in self.operator_stages)
+        self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():

@@ -16,12 +16,12 @@ from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
-from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
-from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
+from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
+from flowlog.streams.topology.nodes import OperatorNode, StepContext, StoreNode, UserStateNode
 
 from .old_records import OldRecords
 
@@ -63,7 +63,7 @@ class OperatorStage:
         is_off: bool,
     ) -> None:
         """`late` has one function for each side. A step that `is_off` leaves its store alone."""
-        self.node = node
+        self.node, self.is_off = node, is_off
         self.operator = Operator() if is_off else node.build(context)
         self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
         self.now_ms = context.now_ms
@@ -85,6 +85,8 @@ class OperatorStage:
         self._erased = Flushed()
         """The deletes of `erase` that the operator does not write itself."""
         self._row_bytes = USUAL_ROW_BYTES
+        form = node.layout.log_form if isinstance(node, StoreNode) and not is_off else None
+        self._log_form = form and form(context.stores[node.name])
 
     def process(self, stream_time_ms: int) -> None:
         if (held_ms := self.held_ms) is not None:
@@ -191,17 +193,43 @@ class OperatorStage:
             count += 1
         return count
 
-    def erase(self, row_keys: Collection[bytes], layout: StoreLayout, time_ms: int) -> None:
-        """See `Operator.erase`."""
+    def erase(
+        self,
+        rows: Mapping[bytes, bytes],
+        keys: Collection[bytes],
+        layout: StoreLayout,
+        time_ms: int,
+    ) -> None:
+        """Take the data of these keys out of these stored rows; see `Operator.erase`."""
         name, stores = self.node.name, self._context.stores
-        if not self.operator.erase(row_keys, time_ms):
-            for key in row_keys:
-                self._erased.changes.append((key, None))
-                self._erased.changelog.append((layout.changelog_key(key), None, time_ms))
-            self._build_on({**stores, name: WithoutRows(stores[name], row_keys)})
+        if not self.operator.erase(rows.keys(), time_ms):
+            for at, stored in rows.items():
+                rest = layout.value_without(at, unpack_value(stored)[1], keys)
+                self._erased.changes.append((at, rest and pack_value(time_ms, rest)))
+                self._erased.changelog.append((layout.changelog_key(at), rest, time_ms))
+            self._build_on({**stores, name: WithoutRows(stores[name], dict(self._erased.changes))})
 
     def _build_on(self, stores: Mapping[str, Store]) -> None:
+        may_use_new_layout = self.operator.may_use_new_layout
         self.operator = self.node.build(replace(self._context, stores=stores, now_ms=self.now_ms))
+        self.operator.may_use_new_layout = may_use_new_layout
+
+    @property
+    def has_new_layout(self) -> bool:
+        """See `Operator.has_new_layout`."""
+        return self.operator.has_new_layout or bool(self._log_form and self._log_form.has_rows)
+
+    @property
+    def needs_commit(self) -> bool:
+        """Whether it has rows left to delete or to convert."""
+        is_converting = not self.operator.may_use_new_layout and self.has_new_layout
+        return self.operator.is_expiring or is_converting
+
+    def to_log_form(self, flushed: Flushed) -> None:
+        """See `LogForm.write`."""
+        if self._log_form is not None:
+            is_allowed, step_rows = self.operator.may_use_new_layout, self.operator.step_rows
+            self._log_form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=step_rows)
 
     def flush(self, stream_time_ms: int) -> Flushed:
         """After `process`: emit updates, and return the changes for the commit to write.
@@ -226,9 +254,10 @@ class OperatorStage:
         elif had_due and self.operator.due is None:
             self._end_due()
         if flushed.changes:
-            self._row_bytes = row_bytes(flushed.changes)
-        flushed.changes += self._erased.changes
-        flushed.changelog += self._erased.changelog
+            self._row_bytes = self.operator.row_bytes(flushed.changes)
+        flushed.changes[:0] = self._erased.changes
+        flushed.changelog[:0] = self._erased.changelog
+        self.to_log_form(flushed)
         if self.operator.after_flush is not None:
             self.operator.after_flush(flushed, self.now_ms)
         if flushed.updates:

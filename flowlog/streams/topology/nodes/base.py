@@ -457,6 +457,11 @@ class StoreNode(OperatorNode, ABC):
         return replace(self.declare_rows(), window_bytes=self.served_step.window_bytes)
 
     @property
+    def knows_new_layout(self) -> bool:
+        """Whether its store may get rows of `LAYOUT_FORMAT`."""
+        return self.layout.log_form is not None
+
+    @property
     def ttl_expiry(self) -> Expiry:
         """For the rows that its `ttl_ms` applies to."""
         return Expiry.NEVER if self.ttl_ms is None else Expiry.WHEN_DUE

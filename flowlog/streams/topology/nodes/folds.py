@@ -336,7 +336,7 @@ class WindowedFoldNode(FoldNode):
             yield f"{CLOSES_AFTER}{window_text(self.window)} with a total grace of {grace}"
 
     def declare_rows(self) -> StoreLayout:
-        return window_layout(self.window)
+        return window_layout(self.window, self.state_serde.format)
 
     def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
         if self.emits_on_close:

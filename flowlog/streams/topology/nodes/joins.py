@@ -18,6 +18,7 @@ from flowlog.streams.operators.foreign_key_join import (
     Subscriptions,
     result_of,
 )
+from flowlog.streams.operators.join_buffer import JOIN_LAYOUT
 from flowlog.streams.operators.operator import Operator, Table
 from flowlog.streams.operators.rows import How
 from flowlog.streams.operators.stream_join import StreamJoin
@@ -74,6 +75,10 @@ class StreamJoinNode(FunctionNode, StoreNode):
     has_windows = True
 
     @property
+    def knows_new_layout(self) -> bool:
+        return not self.keeps_versions
+
+    @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return self.side_serdes
 
@@ -118,7 +123,7 @@ class StreamJoinNode(FunctionNode, StoreNode):
         )
 
     def declare_rows(self) -> StoreLayout:
-        return StoreLayout(RowKind("buffered record", leading_key, Expiry.WHEN_DUE))
+        return JOIN_LAYOUT
 
     def refusal_as_new(self, topic: str) -> StateError | None:
         if self.how == "inner" or self.keeps_versions:

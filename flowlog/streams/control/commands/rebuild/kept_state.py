@@ -59,7 +59,9 @@ class KeptState:
     def _differing_rows(self, ends: dict[Partition, int]) -> Iterator[tuple[Partition, OutRow]]:
         admin = self._admin
         for source, target in sorted(self._targets.items()):
-            with closing(ChangelogPair(admin, source, target, by_partition=True)) as pair:
+            with closing(
+                ChangelogPair(admin, source, target, by_partition=True, is_raw=True)
+            ) as pair:
                 pair.read(ends | admin.end_offsets(admin.partitions([target])))
                 for one in pair.differences():
                     time_ms = admin.clock.now_ms() if one.old_ms is None else one.old_ms

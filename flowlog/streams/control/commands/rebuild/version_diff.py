@@ -14,7 +14,11 @@ from flowlog.client.bounded import stable_ranges
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.resources.changelog_pair import ChangelogPair
-from flowlog.streams.control.resources.changelog_reading import changelog_messages, row_messages
+from flowlog.streams.control.resources.changelog_reading import (
+    changelog_messages,
+    logged_rows,
+    row_messages,
+)
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.records import Windowed
@@ -23,6 +27,7 @@ from flowlog.streams.stored.versions import FailedStep, HeldCut, Step, Versions
 from flowlog.streams.topology.names import application_id, changelog_topic
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.session_log import SessionRecords
 
 SAMPLES: Final = 3
 _SAMPLE_CHARACTERS: Final = 500
@@ -129,7 +134,7 @@ def _ends(cut: HeldCut, topic: str) -> Mapping[Partition, int]:
     return {Partition(topic, n): end for n, end in enumerate(cut.ends.get(topic, ()))}
 
 
-def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes]:
+def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes | None]:
     """The keys that compaction may have removed before the cut, because they came again after it.
 
     Each commit writes `INPUTS_KEY`. While one is left before the cut, compaction has not passed it.
@@ -138,7 +143,9 @@ def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes]:
         before = changelog_messages(admin, {part: OffsetRange(0, end)})
         if end and all(one.key() != INPUTS_KEY for one in before):
             later = {part: OffsetRange(end, stable_ranges(admin, [part])[part].end)}
-            yield from (one.key() for one in row_messages(admin, later))
+            yield from (
+                key for key, _, _ in logged_rows(row_messages(admin, later), SessionRecords())
+            )
 
 
 def _compare(

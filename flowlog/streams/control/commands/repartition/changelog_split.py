@@ -1,6 +1,7 @@
 """Moves the rows of a changelog's partition to the partitions that now have their keys.
 
-Each of them gets a copy of the rows that belong to the whole partition.
+Each of them gets a copy of the rows that belong to the whole partition, and its part of a row that
+has the data of several keys.
 
 It holds one batch at a time. Records are copied in their order, deletes included, so each key ends with
 its last value. The old partition gets a delete for each, which also cleans the local stores and standbys.
@@ -8,7 +9,7 @@ its last value. The old partition gets a delete for each, which also cleans the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -18,7 +19,7 @@ from flowlog.streams.operators.decider import moved_snapshot
 from flowlog.streams.partitioner import KeyPartitioner, partitions_by
 from flowlog.streams.ports import Admin, AdminTransaction, OutRow
 from flowlog.streams.records import Headers
-from flowlog.streams.state.layout import PARTITION
+from flowlog.streams.state.layout import PARTITION, Packing
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
@@ -33,6 +34,9 @@ def fitting_partitioners(
     """The candidates that would have put all these rows of a changelog into their partition."""
     rows = {message.key() for message in messages if message.value() is not None}
     keys = [key for key in node.layout.owners_in_changelog(rows) if key is not PARTITION]
+    for message in (one for one in messages if node.layout.others and one.value() is not None):
+        if packing := _packing_of(node, message.key()):
+            keys += map(node.layout.partitioning_key, packing.owners(message.value()))
     own = {message.partition() for message in islice(messages, 1)}
     return [one for one in candidates if own.issuperset(partitions_by(one, keys, partition_count))]
 
@@ -61,8 +65,15 @@ def split_partition(
         owners = node.layout.owners_in_changelog(latest)
         homes = partitions_by(place, [key or b"" for key in owners], count)
         for (row, message), key, home in zip(latest.items(), owners, homes, strict=True):
-            if key is PARTITION:
-                for number in moves:
+            if key is PARTITION and message.value() and (packing := _packing_of(node, row)):
+                keys = list(packing.owners(message.value()))
+                found = partitions_by(place, list(map(node.layout.partitioning_key, keys)), count)
+                pack_homes = dict(zip(keys, found, strict=True))
+                for number, one in _split_pack(packing, message, pack_homes, children):
+                    transaction.write(Partition(part.topic, number), one)
+            elif key is PARTITION:
+                # The old partition has just got its parts of the pack's earlier values.
+                for number in children if _packing_of(node, row) else moves:
                     transaction.write(Partition(part.topic, number), _copy(row, message))
             elif home in moves:  # Otherwise the row stays, or an earlier split has moved it.
                 moves[home].append(_copy(row, message))
@@ -73,6 +84,20 @@ def split_partition(
             transaction.write(Partition(part.topic, number), *rows)
             transaction.write(part, *[(row[0], None, row[2], mark, None) for row in rows])
         on_batch(read_count)
+
+
+def _packing_of(node: StoreNode, changelog_key: bytes) -> Packing | None:
+    return node.layout.packing_of(node.layout.row_key_of_changelog(changelog_key))
+
+
+def _split_pack(
+    packing: Packing, message: Any, homes: Mapping[bytes, int], children: range
+) -> Iterator[tuple[int, OutRow]]:
+    """For each partition, the pack with its keys, or a delete."""
+    for number in children:
+        own = {key for key, home in homes.items() if home == number}
+        value = packing.only(message.value(), own.__contains__)
+        yield number, (message.key(), value, message.timestamp()[1], None, None)
 
 
 def _copy(row: bytes, message: Any) -> OutRow:

@@ -1,0 +1,424 @@
+"""The rows that one side of a stream join keeps, in memory and in the store.
+
+Rows that arrive together form a batch. While all rows fit the memory, a batch is stored as one *pack*, in
+the lowest free slot. A new pack takes the slot of one that has expired, so the changelog gets few deletes.
+
+    0xff | side, uint8 | slot, uint32      ->  the rows, as msgpack
+
+A pack cannot be found by a record's key. So batches that may have to leave the memory are stored as
+*single rows*, of which a scan reads only the times that it needs. Releases up to 0.2.0 have only these.
+
+    key length, uint32 | key … | side, uint8 | timestamp ms, int64 | sequence, uint64      ->  the value
+
+Batches expire in their order. Rows that have left the memory are *cold*, and a sweep of the store expires them.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from heapq import heappop, heappush
+from itertools import groupby, islice
+from math import inf
+from operator import attrgetter, itemgetter
+from typing import Final
+
+import msgspec
+
+from flowlog.streams.state.entry import Flushed, leading_key, pack_value, unpack_value
+from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
+from flowlog.streams.state.store import Store
+
+BATCH_ROWS: Final = 256
+PACK_BYTES: Final = 32 << 10
+SWEEPS: Final = 4
+"""How often the store is swept in the time for which a row is kept."""
+
+_PACKS: Final = b"\xff"
+_SLOT: Final = struct.Struct(">cBI")
+_LENGTH: Final = struct.Struct(">I")
+_PLACE: Final = struct.Struct(">BqQ")
+_FILTER_MASK: Final = (1 << 20) - 1
+_ROW_BYTES: Final = 350  # a row's objects, and its places in lists and dictionaries
+_TIME, _SEQUENCE, _KEY, _VALUE = map(itemgetter, range(4))
+
+Buffered = tuple[int, int, bytes, bytes]
+"""Timestamp in ms, sequence, key, encoded value. Sorts by time; no two have the same sequence."""
+
+_encode_pack: Final = msgspec.msgpack.Encoder().encode
+_decode_pack: Final = msgspec.msgpack.Decoder(list[Buffered]).decode
+
+
+class _Packs:
+    """See `Packing`."""
+
+    def owners(self, value: bytes) -> set[bytes]:
+        return set(map(_KEY, _decode_pack(value)))
+
+    def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:
+        rows = [row for row in _decode_pack(value) if is_kept(row[2])]
+        return _encode_pack(rows) if rows else None
+
+
+JOIN_LAYOUT: Final = StoreLayout(
+    RowKind("buffered record", leading_key, Expiry.WHEN_DUE, end=_PACKS),
+    others=(RowKind("pack of records", PARTITION, Expiry.WHEN_DUE, _PACKS, packing=_Packs()),),
+)
+
+
+@dataclass(slots=True, eq=False)
+class _Batch:
+    """Rows in the order of their sequences. `slot` is None unless they are stored as a pack."""
+
+    rows: list[Buffered]
+    last_sequence: int
+    last_ms: int
+    is_stored: bool = False
+    slot: int | None = None
+
+
+class JoinBuffer:
+    """The join itself adds each row to `by_key` and to `new`, which saves a call."""
+
+    def __init__(self, store: Store, side: int, keep_ms: int) -> None:
+        self.by_key: dict[bytes, list[Buffered]] = {}
+        """The rows in memory, by time."""
+        self.new: list[Buffered] = []
+        """The latest of them, which are in no batch yet."""
+        self.cold_until_ms = -inf
+        """No cold row is later."""
+        self.pack_count = 0
+        self.row_bytes = _ROW_BYTES
+        """An estimate of the memory that a row takes."""
+        self._store, self._side, self._keep_ms = store, side, keep_ms
+        self._batches: list[_Batch] = []
+        self._batched_count = self._unstored_count = 0
+        self._free_slots: list[int] = []
+        self._rewritten: dict[_Batch, None] = {}
+        self._deletes: dict[bytes, int] = {}
+        """For the next commit: the key in the store, and a time for the record."""
+        self._taken: set[int] = set()
+        self._taken_before_flush: set[int] = set()
+        """The sequences of single rows that `take` has removed, while the store may have them."""
+        self._expired_before_ms = self._next_sweep_ms = -inf
+        self._is_behind = False
+        self._flushed_count = 0
+        self._cold_keys = bytearray()
+        """Not zero at the hash of each key that has cold rows."""
+        self._sweep: _Sweep | None = None
+
+    def __len__(self) -> int:
+        """The rows in memory."""
+        return self._batched_count + len(self.new)
+
+    # Reading
+
+    def between(self, key: bytes, from_ms: int, to_ms: int) -> Sequence[Buffered]:
+        """The rows of a key by time. Both ends are inclusive."""
+        rows = self.by_key.get(key, [])
+        rows = rows[bisect_left(rows, (from_ms,)) : bisect_left(rows, (to_ms + 1,))]
+        cold = list(self._cold_rows(key, from_ms, to_ms))
+        return sorted({*cold, *rows}) if cold and rows else cold or rows
+
+    def has_any(self, key: bytes, from_ms: int, to_ms: int) -> bool:
+        rows = self.by_key.get(key, [])
+        at = bisect_left(rows, (from_ms,))
+        is_hot = at < len(rows) and rows[at][0] <= to_ms
+        return is_hot or any(self._cold_rows(key, from_ms, to_ms))
+
+    def _cold_rows(self, key: bytes, from_ms: int, to_ms: int) -> Iterator[Buffered]:
+        """Some of them may be in memory too."""
+        if from_ms > self.cold_until_ms or not self._cold_keys[hash(key) & _FILTER_MASK]:
+            return
+        end_ms = int(min(to_ms, self.cold_until_ms)) + 1
+        ranges = [(from_ms, end_ms)]
+        if from_ms < 0 <= end_ms:  # A negative time sorts after all others.
+            ranges = [(from_ms, 0), (0, end_ms)]
+        for begin_ms, until_ms in ranges:
+            begin, last = self._row_key(key, begin_ms, 0), self._row_key(key, until_ms - 1, 2**63)
+            for row_key, stored in self._store.scan(begin, last):
+                row = _single_row(row_key, stored)
+                if row[1] not in self._taken and row[1] not in self._taken_before_flush:
+                    yield row
+
+    def _row_key(self, key: bytes, timestamp_ms: int, sequence: int) -> bytes:
+        return _LENGTH.pack(len(key)) + key + _PLACE.pack(self._side, timestamp_ms, sequence)
+
+    # Removing
+
+    def take(self, timestamp_ms: int, sequence: int, key: bytes) -> bytes:
+        """Remove one row; return its encoded value."""
+        rows = self.by_key.get(key, [])
+        at = bisect_left(rows, (timestamp_ms, sequence))
+        if at == len(rows) or rows[at][1] != sequence:
+            stored = self._store.get(self._delete_single(timestamp_ms, sequence, key))
+            assert stored is not None, f"row {sequence} at {timestamp_ms} is not in the buffer"
+            return unpack_value(stored)[1]
+        value = rows.pop(at)[3]
+        if not rows:
+            del self.by_key[key]
+        if self.new and sequence >= self.new[0][1]:
+            del self.new[bisect_left(self.new, sequence, key=_SEQUENCE)]
+            return value
+        batch = self._batches[bisect_left(self._batches, sequence, key=attrgetter("last_sequence"))]
+        del batch.rows[bisect_left(batch.rows, sequence, key=_SEQUENCE)]
+        self._batched_count -= 1
+        if not batch.is_stored:
+            self._unstored_count -= 1
+        elif batch.slot is None:
+            self._delete_single(timestamp_ms, sequence, key)
+        else:
+            self._rewritten[batch] = None
+        return value
+
+    def _delete_single(self, timestamp_ms: int, sequence: int, key: bytes) -> bytes:
+        row_key = self._row_key(key, timestamp_ms, sequence)
+        self._deletes[row_key] = timestamp_ms
+        self._taken.add(sequence)
+        return row_key
+
+    def expire(self, stream_time_ms: int, step_rows: int) -> None:
+        """Drop the batches that can no longer join, as far as one commit should delete them."""
+        before_ms = self._expired_before_ms = stream_time_ms - self._keep_ms
+        if len(self.new) >= BATCH_ROWS or (self.new and self.new[-1][0] < before_ms):
+            self._end_batch()
+        count, self._is_behind = 0, False
+        for batch in self._batches:
+            if batch.last_ms >= before_ms:
+                break
+            if len(self._deletes) >= step_rows + self._unstored_count:
+                self._is_behind = True
+                break
+            if not batch.is_stored:
+                self._unstored_count -= len(batch.rows)
+            elif batch.slot is not None:
+                self._free_slot(batch)
+            else:
+                for timestamp_ms, sequence, key, _ in batch.rows:
+                    self._deletes[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms
+            count += 1
+        self._forget_batches(count)
+
+    def _free_slot(self, batch: _Batch) -> None:
+        assert batch.slot is not None, "it is a pack"
+        self._deletes[_SLOT.pack(_PACKS, self._side, batch.slot)] = batch.last_ms
+        heappush(self._free_slots, batch.slot)
+        self._rewritten.pop(batch, None)
+        self.pack_count -= 1
+        batch.slot = None
+
+    def _forget_batches(self, count: int) -> None:
+        """Take the oldest batches out of the memory."""
+        if not count:
+            return
+        batches, by_key = self._batches[:count], self.by_key
+        del self._batches[:count]
+        last_sequence = batches[-1].last_sequence
+        after = (max(batch.last_ms for batch in batches) + 1,)
+        keys = set[bytes]()
+        for batch in batches:
+            self._batched_count -= len(batch.rows)
+            keys.update(map(_KEY, batch.rows))
+        for key in keys:
+            rows = by_key[key]
+            end = bisect_left(rows, after)
+            rows[:end] = [row for row in rows[:end] if row[1] > last_sequence]
+            if not rows:
+                del by_key[key]
+
+    # Commits
+
+    @property
+    def expired_count(self) -> int:
+        return len(self._deletes)
+
+    @property
+    def dirty_count(self) -> int:
+        return self._unstored_count + len(self.new) + len(self._rewritten) + len(self._deletes)
+
+    def has_work_left(self, *, packs: bool) -> bool:
+        """Whether it needs another commit, even without input."""
+        is_unpacking = not packs and self.pack_count > 0
+        return self._is_behind or is_unpacking or self._sweep is not None or bool(self._deletes)
+
+    def flush(self, flushed: Flushed, *, packs: bool, kept_rows: int, step_rows: int) -> None:
+        """Add its changes. The packs beyond the latest `kept_rows` rows become single rows."""
+        self._end_batch()
+        puts: dict[bytes, tuple[int, bytes]] = {}
+        self._unpack(len(self) - kept_rows, step_rows + self._unstored_count, puts)
+        for batch in list(self._rewritten):
+            if batch.rows:
+                self._put_pack(batch, puts)
+            else:
+                self._free_slot(batch)
+        self._rewritten.clear()
+        packs &= self.cold_until_ms == -inf and len(self) <= kept_rows
+        first = bisect_left(self._batches, True, key=lambda batch: not batch.is_stored)
+        for batch in self._batches[first:]:
+            batch.is_stored = True
+            if packs and batch.rows and _size_bytes(batch.rows) <= PACK_BYTES:
+                batch.slot = heappop(self._free_slots) if self._free_slots else self.pack_count
+                self.pack_count += 1
+                self._put_pack(batch, puts)
+            else:
+                self._put_singles(batch, puts)
+        for row_key, timestamp_ms in self._deletes.items():
+            if row_key not in puts:
+                flushed.changes.append((row_key, None))
+                flushed.changelog.append((row_key, None, timestamp_ms))
+        for row_key, (timestamp_ms, value) in puts.items():
+            flushed.changes.append((row_key, pack_value(timestamp_ms, value)))
+            flushed.changelog.append((row_key, value, timestamp_ms))
+        self._deletes.clear()
+        self._taken_before_flush, self._taken = self._taken, set()
+        self._flushed_count, self._unstored_count = self._unstored_count, 0
+
+    def _end_batch(self) -> None:
+        for at in range(0, len(self.new), BATCH_ROWS):
+            self._add_batch(self.new[at : at + BATCH_ROWS])
+        self._batched_count += len(self.new)
+        self._unstored_count += len(self.new)
+        self.new.clear()
+
+    def _add_batch(self, rows: list[Buffered]) -> None:
+        size_bytes = _size_bytes(rows)
+        if size_bytes > PACK_BYTES and len(rows) > 1:
+            self._add_batch(rows[: len(rows) // 2])
+            self._add_batch(rows[len(rows) // 2 :])
+        else:
+            self._batches.append(_Batch(rows, rows[-1][1], max(map(_TIME, rows))))
+            self.row_bytes += (_ROW_BYTES + size_bytes // len(rows) - self.row_bytes) // 4
+
+    def _unpack(self, row_count: int, step_rows: int, puts: dict[bytes, tuple[int, bytes]]) -> None:
+        """Store the oldest rows singly, a bounded number at a time."""
+        for batch in self._batches:
+            if row_count <= 0 or not self.pack_count or len(puts) >= step_rows:
+                return
+            row_count -= len(batch.rows)
+            if batch.slot is not None:
+                self._free_slot(batch)
+                self._put_singles(batch, puts)
+
+    def _put_pack(self, batch: _Batch, puts: dict[bytes, tuple[int, bytes]]) -> None:
+        puts[_SLOT.pack(_PACKS, self._side, batch.slot)] = batch.last_ms, _encode_pack(batch.rows)
+
+    def _put_singles(self, batch: _Batch, puts: dict[bytes, tuple[int, bytes]]) -> None:
+        for timestamp_ms, sequence, key, value in batch.rows:
+            puts[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms, value
+
+    def written(self, *, kept_rows: int, step_rows: int) -> None:
+        """The flushed changes are stored: evict the oldest single rows, and go on with the sweep."""
+        self._taken_before_flush.clear()
+        count, surplus = 0, len(self) - kept_rows
+        for batch in self._batches:
+            if surplus <= 0 or not batch.is_stored or batch.slot is not None:
+                break
+            for row in batch.rows:
+                self._note_cold(row)
+            count, surplus = count + 1, surplus - len(batch.rows)
+        self._forget_batches(count)
+        if self.cold_until_ms > -inf:
+            self._sweep_on(step_rows + SWEEPS * self._flushed_count)
+
+    # Cold rows
+
+    def _note_cold(self, row: Buffered) -> None:
+        if not self._cold_keys:
+            self._cold_keys, self._next_sweep_ms = bytearray(_FILTER_MASK + 1), inf
+        place = hash(row[2]) & _FILTER_MASK
+        self._cold_keys[place] = 1
+        if self._sweep is not None:
+            self._sweep.keys[place] = self._sweep.has_rows = True
+        if row[0] > self.cold_until_ms:
+            self.cold_until_ms = row[0]
+        if self._next_sweep_ms == inf:
+            self._next_sweep_ms = row[0] + 1
+
+    def _sweep_on(self, limit: int) -> None:
+        if self._sweep is None:
+            if self._expired_before_ms < min(self._next_sweep_ms, self.cold_until_ms + 1):
+                return
+            self._sweep = _Sweep(bytearray(_FILTER_MASK + 1))
+            self._next_sweep_ms = self._expired_before_ms + self._keep_ms // SWEEPS + 1
+        sweep = self._sweep
+        row_keys = [key for key, _ in islice(self._store.scan(sweep.next_key, _PACKS), limit)]
+        for row_key in row_keys:
+            side, timestamp_ms, sequence = _PLACE.unpack(row_key[-_PLACE.size :])
+            if side != self._side or timestamp_ms > self.cold_until_ms:
+                continue
+            key = leading_key(row_key)
+            if timestamp_ms >= self._expired_before_ms:
+                sweep.keys[hash(key) & _FILTER_MASK] = sweep.has_rows = True
+            elif not self._is_hot(timestamp_ms, sequence, key):
+                self._deletes[row_key] = timestamp_ms
+        if len(row_keys) == limit:
+            sweep.next_key = row_keys[-1] + b"\0"
+        elif sweep.has_rows:
+            self._sweep, self._cold_keys = None, sweep.keys
+        else:
+            self._sweep, self._cold_keys, self.cold_until_ms = None, bytearray(), -inf
+
+    def _is_hot(self, timestamp_ms: int, sequence: int, key: bytes) -> bool:
+        rows = self.by_key.get(key, [])
+        at = bisect_right(rows, (timestamp_ms, sequence))
+        return at < len(rows) and rows[at][1] == sequence
+
+    # Restoring
+
+    def restore(self, kept_rows: int) -> Iterator[Buffered]:
+        """Yield all its stored rows. Its single rows stay cold unless all of them fit the memory."""
+        slots: dict[int, int] = {}
+        hot: list[Buffered] = []
+        packs = _SLOT.pack(_PACKS, self._side, 0), _SLOT.pack(_PACKS, self._side + 1, 0)
+        for row_key, stored in self._store.scan(*packs):
+            rows = _decode_pack(unpack_value(stored)[1])
+            slots.update(dict.fromkeys(map(_SEQUENCE, rows), _SLOT.unpack(row_key)[2]))
+            hot += rows
+        yield from hot
+        packed_count = len(hot)
+        for row_key, stored in self._store.scan(b"", _PACKS):
+            if row_key[-_PLACE.size] == self._side:
+                hot.append(row := _single_row(row_key, stored))
+                if self._cold_keys or len(hot) > kept_rows:
+                    while len(hot) > packed_count:
+                        self._note_cold(hot.pop())
+                yield row
+        self._next_sweep_ms = -inf
+        self._restore_batches(hot, slots)
+
+    def _restore_batches(self, rows: list[Buffered], slots: dict[int, int]) -> None:
+        """`slots`: by the sequence of a row."""
+        for slot, found in groupby(sorted(rows, key=_SEQUENCE), lambda row: slots.get(row[1])):
+            first, some = len(self._batches), list(found)
+            if slot is None:
+                for at in range(0, len(some), BATCH_ROWS):
+                    self._add_batch(some[at : at + BATCH_ROWS])
+            else:
+                self._batches.append(_Batch(some, some[-1][1], max(map(_TIME, some))))
+            for batch in self._batches[first:]:
+                batch.is_stored, batch.slot = True, slot
+        for row in sorted(rows):
+            self.by_key.setdefault(row[2], []).append(row)
+        used = set(slots.values())
+        self._batched_count, self.pack_count = len(rows), len(used)
+        self._free_slots = [slot for slot in range(max(used, default=0)) if slot not in used]
+
+
+@dataclass(slots=True)
+class _Sweep:
+    """One pass over the single rows. `keys` becomes the next filter of the cold keys."""
+
+    keys: bytearray
+    next_key: bytes = b""
+    has_rows: bool = False
+
+
+def _single_row(row_key: bytes, stored: bytes) -> Buffered:
+    _, timestamp_ms, sequence = _PLACE.unpack(row_key[-_PLACE.size :])
+    return timestamp_ms, sequence, leading_key(row_key), unpack_value(stored)[1]
+
+
+def _size_bytes(rows: Sequence[Buffered]) -> int:
+    return sum(map(len, map(_KEY, rows))) + sum(map(len, map(_VALUE, rows)))

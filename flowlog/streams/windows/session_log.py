@@ -1,0 +1,158 @@
+"""Logs a session under its start, so that extending it writes no delete to the changelog.
+
+The store keeps each session under its end, as queries need it. A session that is still open when it is first
+written has another record in the changelog, for its whole life. The record's timestamp is the session's end.
+
+    in the changelog:    key … | `NEW_ROWS` | start ms, int64    ->  0xc1 0xff | previous end ms, int64 | state …
+    in the store, too:   `NEW_ROWS` | start ms, int64 | key …    ->  end ms, int64
+
+A reader of 0.2.0 takes such a record for a session, and fails at the first two bytes of its value.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import OrderedDict, defaultdict
+from itertools import islice
+from typing import Final
+
+from flowlog.streams.state.entry import TIMESTAMP_BYTES, ChangelogRow, Flushed, unpack_value
+from flowlog.streams.state.store import Change, Store
+
+from .keys import (
+    HIDDEN_BEGIN,
+    NEW_ROWS,
+    SPAN_BYTES,
+    START_BYTES,
+    UNREADABLE,
+    pack_start,
+    span_changelog_key_of_store,
+)
+
+_HEAD: Final = struct.Struct(">2sq")
+_NO_END: Final = pack_start(-1)
+
+
+class SessionLog:
+    """The `LogForm` of a store with sessions. A *name* is the key of the row that gives a session's end."""
+
+    def __init__(self, wait_ms: int, store: Store) -> None:
+        self._wait_ms, self._store = wait_ms, store
+        first = next(store.scan(NEW_ROWS, HIDDEN_BEGIN), None)
+        self.has_rows = first is not None
+        self.is_misread = first is not None and len(first[1]) > TIMESTAMP_BYTES
+
+    def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
+        if not is_allowed:
+            if not self.has_rows:
+                return
+            self._rewrite_some(flushed, step_rows)
+        names = [_name_of(at) for at, _ in flushed.changes]
+        before = self._ends_of(names)
+        new = self._new_and_open(flushed.changes, names, before, time_ms) if is_allowed else set()
+        if not (before or new):
+            return
+        ends: dict[bytes, bytes | None] = dict(before)
+        records: list[ChangelogRow | None] = list(flushed.changelog)
+        deleted: dict[bytes, tuple[int, bytes]] = {}
+        for number in (n for n, name in enumerate(names) if name in before or name in new):
+            (at, stored), name = flushed.changes[number], names[number]
+            end, known = at[:START_BYTES], ends.get(name)
+            if at >= NEW_ROWS or known not in (end, None):
+                continue  # It is no session, or another with the same start has the name.
+            if known and (stored is None or not is_allowed):
+                ends[name], deleted[name] = None, (number, end)
+                records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
+                if stored is not None:
+                    records.append(flushed.changelog[number])
+            elif stored is not None and is_allowed and (known or self._is_new(at, new, deleted)):
+                if name in deleted:  # The session has grown.
+                    place, known = deleted.pop(name)
+                    records[place] = None
+                value = UNREADABLE + (known or _NO_END) + stored[TIMESTAMP_BYTES:]
+                records[number] = span_changelog_key_of_store(name), value, int.from_bytes(end)
+                ends[name], self.has_rows = end, True
+        flushed.changelog[:] = filter(None, records)
+        flushed.changes += (one for one in ends.items() if one[1] != before.get(one[0]))
+
+    def _ends_of(self, names: list[bytes]) -> dict[bytes, bytes]:
+        found = self._store.get_many(names) if names and self.has_rows else ()
+        return {name: end for name, end in zip(names, found, strict=False) if end}
+
+    def _new_and_open(
+        self, changes: list[Change], names: list[bytes], ends: dict[bytes, bytes], time_ms: int
+    ) -> set[bytes]:
+        """The sessions that can get a name, and these names. A timestamp of 0 would not reach the log."""
+        open_from = pack_start(max(1, time_ms - self._wait_ms))
+        found = [
+            (at, name)
+            for (at, stored), name in zip(changes, names, strict=True)
+            if open_from <= at < NEW_ROWS and stored is not None and name not in ends
+        ]
+        stored = self._store.get_many([at for at, _ in found]) if found else []
+        return {key for one, row in zip(found, stored, strict=True) if row is None for key in one}
+
+    def _is_new(self, at: bytes, new: set[bytes], deleted: dict[bytes, tuple[int, bytes]]) -> bool:
+        """Whether the session has no record under its end."""
+        return at in new or (_name_of(at) in deleted and self._store.get(at) is None)
+
+    def _rewrite_some(self, flushed: Flushed, limit: int) -> None:
+        """Add named sessions to the changes, so that they lose their names."""
+        changed = {at for at, _ in flushed.changes}
+        names = list(islice(self._store.scan(NEW_ROWS, HIDDEN_BEGIN), limit + 1))
+        for at in (end + name[START_BYTES:] for name, end in names[:limit]):
+            if at not in changed and (stored := self._store.get(at)) is not None:
+                end_ms, state = unpack_value(stored)
+                flushed.changes.append((at, stored))
+                flushed.changelog.append((span_changelog_key_of_store(at), state, end_ms))
+        self.has_rows = bool(names)
+
+    def read(self, rows: dict[bytes, bytes | None]) -> None:
+        named = {name: stored for name, stored in rows.items() if name.startswith(NEW_ROWS)}
+        deleted = [at for at, stored in rows.items() if stored is None and at < NEW_ROWS]
+        ends = self._ends_of([*named, *map(_name_of, deleted)])
+        for at in deleted:  # A repartition may have copied it behind a later session's record.
+            if ends.get(name := _name_of(at)) == at[:START_BYTES] and name not in named:
+                del rows[at]
+        for name, stored in named.items():
+            if name in ends:
+                rows.setdefault(ends[name] + name[START_BYTES:], None)
+            if stored is not None:
+                rows[name] = end = stored[:TIMESTAMP_BYTES]
+                rows[end + name[START_BYTES:]] = end + stored[TIMESTAMP_BYTES + _HEAD.size :]
+                self.has_rows = True
+
+
+def _name_of(at: bytes) -> bytes:
+    return NEW_ROWS + at[START_BYTES:]
+
+
+class SessionRecords:
+    """Gives a reader of a changelog each session under its end, and a delete when that end has moved.
+
+    It remembers the ends that it has given, because compaction may remove the next record of a session.
+    """
+
+    def __init__(self) -> None:
+        self._ends: defaultdict[int, OrderedDict[bytes, int]] = defaultdict(OrderedDict)
+
+    def of(self, partition: int, record: ChangelogRow) -> list[ChangelogRow]:
+        """Any other record is returned as it is."""
+        name, value, end_ms = record
+        if name is None or name[-SPAN_BYTES:-START_BYTES] != NEW_ROWS:
+            return [record]
+        ends, (key, start) = self._ends[partition], (name[:-SPAN_BYTES], name[-START_BYTES:])
+        if value is None:
+            return [(key + pack_start(ends.pop(name, end_ms)) + start, None, end_ms)]
+        before_ms = ends.pop(name, _HEAD.unpack_from(value)[1])
+        ends[name] = end_ms
+        rows: list[ChangelogRow] = [(key + pack_start(end_ms) + start, value[_HEAD.size :], end_ms)]
+        if before_ms not in (-1, end_ms):
+            rows.insert(0, (key + pack_start(before_ms) + start, None, end_ms))
+        return rows
+
+    def forget_closed(self, wait_ms: int) -> None:
+        """Forget the sessions that end more than this before their partition's last changed one."""
+        for ends in self._ends.values():
+            while ends and next(iter(ends.values())) + wait_ms < next(reversed(ends.values())):
+                ends.popitem(last=False)
