@@ -56,9 +56,9 @@ class ChangeEvents:
             topic = connection.topology.changelog_of(node)
             name = f"{crc32(f'{topic} {connection.identity(topic).topic_id}'.encode()):08x}"
             after = _resume_at(connection, topic, name, last_id) if last_id else None
-            if node.layout.log_form is not None:
+            if node.layout.log_form is not None or node.panes is not None:
                 after = (
-                    None  # Compaction may have removed the ends that the client's sessions have.
+                    None  # The rest of the changelog does not tell which of its rows have changed.
                 )
             snapshot = after is None if last_id else snapshot
             source = TableChanges(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import replace
 from math import inf
 from typing import Any, NamedTuple
@@ -20,6 +21,7 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import split_span_store_key, split_store_key
 from flowlog.streams.windows.kinds import SpanWindow
+from flowlog.streams.windows.pane_records import PaneRecords
 from flowlog.streams.windows.session_log import SessionRecords
 
 from .connection import Connection, Start
@@ -109,6 +111,9 @@ class TableChanges:
         self._sessions = SessionRecords() if node.layout.log_form else None
         stages = (one for part in connection.topology.sub_topologies for one in part.stages)
         self._delay_ms = max((one.delay_ms or 0 for one in stages if one.node is node), default=0)
+        self._panes: dict[int, PaneRecords] | None = None
+        if (panes := node.panes) is not None:
+            self._panes = defaultdict(lambda: PaneRecords(panes, self._delay_ms))
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
         self._read: Offsets = {}
@@ -117,7 +122,7 @@ class TableChanges:
         if self._guard:
             self._guard.check_start()
         self._ends = self._after or connection.offsets(connection.partitions([self.topic]), "now")
-        return self._after or "now" if self._rows is None else "earliest"
+        return self._after or "now" if self._rows is None and self._panes is None else "earliest"
 
     def check(self) -> None:
         if self._guard:
@@ -130,7 +135,7 @@ class TableChanges:
                 code="FEED_OVERTAKEN",
                 hint="start again with a snapshot, once the app runs",
             )
-        records = [one for one in self._by_end(batch.records) if self._is_row(one.key)]
+        records = [one for one in self._windows_in(batch) if self._is_row(one.key)]
         if records and self._guard:
             self._guard.check_types()
         if self._rows is None:
@@ -178,6 +183,32 @@ class TableChanges:
                 hint="a producer wrote something else there; the feed goes on with the next row",
             ) from error
         return key if change.window is None else Windowed(key, *change.window), value
+
+    def _windows_in(self, batch: Batch) -> list[ReceivedRecord]:
+        """See `PaneRecords`. A snapshot merges its windows only once, at its end."""
+        if self._panes is None:
+            return self._by_end(batch.records)
+        found: list[ReceivedRecord] = []
+        for one in batch.records:
+            is_later = one.offset >= self._ends[Partition(one.topic, one.partition)]
+            if one.key == INPUTS_KEY:
+                found += self._merged(one.partition, one.offset) if is_later else ()
+            elif one.key is not None:
+                is_news = is_later or self._rows is not None
+                self._panes[one.partition].add(
+                    one.key, one.value, one.timestamp_ms, is_news=is_news
+                )
+        for part, offset in batch.offsets.items() if self._rows is not None else ():
+            if self._read.get(part, -1) < self._ends[part] <= offset:
+                found += self._merged(part.number, offset - 1)
+        return found
+
+    def _merged(self, partition: int, offset: int) -> list[ReceivedRecord]:
+        assert self._panes is not None, self.topic
+        rows = self._panes[partition].take()
+        return [
+            ReceivedRecord(self.topic, partition, offset, ms, key, value) for key, value, ms in rows
+        ]
 
     def _by_end(self, records: list[ReceivedRecord]) -> list[ReceivedRecord]:
         """See `SessionRecords`. A closed session may still be merged for one more gap."""

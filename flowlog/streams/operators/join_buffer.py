@@ -264,13 +264,13 @@ class JoinBuffer:
                 self._put_pack(batch, puts)
             else:
                 self._put_singles(batch, puts)
+        for row_key, (timestamp_ms, value) in puts.items():
+            flushed.changes.append((row_key, pack_value(timestamp_ms, value)))
+            flushed.changelog.append((row_key, value, timestamp_ms))
         for row_key, timestamp_ms in self._deletes.items():
             if row_key not in puts:
                 flushed.changes.append((row_key, None))
                 flushed.changelog.append((row_key, None, timestamp_ms))
-        for row_key, (timestamp_ms, value) in puts.items():
-            flushed.changes.append((row_key, pack_value(timestamp_ms, value)))
-            flushed.changelog.append((row_key, value, timestamp_ms))
         self._deletes.clear()
         self._taken_before_flush, self._taken = self._taken, set()
         self._flushed_count, self._unstored_count = self._unstored_count, 0
@@ -379,12 +379,15 @@ class JoinBuffer:
         yield from hot
         packed_count = len(hot)
         for row_key, stored in self._store.scan(b"", _PACKS):
-            if row_key[-_PLACE.size] == self._side:
-                hot.append(row := _single_row(row_key, stored))
-                if self._cold_keys or len(hot) > kept_rows:
-                    while len(hot) > packed_count:
-                        self._note_cold(hot.pop())
-                yield row
+            if row_key[-_PLACE.size] != self._side:
+                continue
+            if (row := _single_row(row_key, stored))[1] in slots:
+                self._deletes[row_key] = row[0]  # Without a transaction, a commit was cut short.
+                continue
+            hot.append(row)
+            while len(hot) > packed_count and (self._cold_keys or len(hot) > kept_rows):
+                self._note_cold(hot.pop())
+            yield row
         self._next_sweep_ms = -inf
         self._restore_batches(hot, slots)
 

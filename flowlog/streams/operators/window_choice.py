@@ -15,10 +15,12 @@ from flowlog.streams.windows.kinds import (
     SlidingWindow,
     WindowKind,
 )
+from flowlog.streams.windows.panes import Panes
 
 from .custom_table import CustomTable
 from .fold import Fold
 from .hopping_table import HoppingRowsTable, HoppingTable
+from .pane_table import PaneTable
 from .rows import OnFailure
 from .session_table import SessionTable
 from .sliding_table import SlidingTable
@@ -36,11 +38,13 @@ def make_window_table(
     on_failure: OnFailure,
     cache_entries: int = CACHE_ENTRIES,
     takes_windows: bool = False,
+    panes: Panes | None = None,
 ) -> WindowTable | SessionTable | SlidingTable:
     """The operator for the window, on a store as of the last commit.
 
     `stream_time_ms` is the task's at that commit; -1 before any record.
     `takes_windows`: each record is one of these windows, and has its start as its time.
+    `panes`: if the table is one that can use them.
     """
     options: dict[str, Any] = {
         "emit": emit,
@@ -56,6 +60,8 @@ def make_window_table(
         return CustomTable(store, serde, fold, window, **options)
     if isinstance(window, HoppingWindow) and (fold.folds_rows or takes_windows):
         return HoppingRowsTable(store, serde, fold, window, **options)
+    if panes is not None:
+        return PaneTable(store, serde, fold, window, panes=panes, **options)
     is_shared = fold.merges_exactly and emit.when in (When.COMMIT, When.CLOSE)
     if isinstance(window, HoppingWindow) and is_shared:
         return HoppingTable(store, serde, fold, window, **options)

@@ -324,6 +324,9 @@ class WindowTable(WindowedFold):
         start_ms = self._open.last_start_ms()
         return None if start_ms is None else self._close_ms(start_ms)
 
+    def cached_count(self) -> int:
+        return sum(map(len, self._windows.values()))
+
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
         flushed, self._flushed_count = Flushed(), len(self._dirty)
@@ -367,7 +370,7 @@ class WindowTable(WindowedFold):
         self._stored_starts.update(self._windows)
         for start_ms in [s for s in self._windows if self._close_ms(s) <= stream_time_ms]:
             self._forget(start_ms)
-        if sum(map(len, self._windows.values())) > self.cache_entries:
+        if self.cached_count() > self.cache_entries:
             for start_ms in list(self._windows):
                 self._forget(start_ms)
         self._expire(stream_time_ms)

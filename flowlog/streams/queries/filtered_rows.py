@@ -119,7 +119,7 @@ class _FilterReader:
     def _outer_windows(self, limit: int, *, is_descending: bool) -> Iterator[Found]:
         """The first or last windows that have so many rows together."""
         starts, taken = [], []
-        for start_ms in stored_starts(self._snapshot):
+        for start_ms in stored_starts(self._node.visible(self._snapshot)):
             starts.append(start_ms)
             yield _NO_ROW
         for start_ms in reversed(starts) if is_descending else starts:

@@ -7,6 +7,7 @@ where partitions are.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Final, Literal
 
 import msgspec
@@ -146,7 +147,10 @@ def window_of(node: StoreNode) -> WindowKind | None:
 
 def read_page(store: Store, node: StoreNode, query: Query) -> Page:
     """The next rows of a store. The query has no index."""
-    return _page_of(scan_rows(store, node, query), store, node, query)
+    if node.panes is None:
+        return _page_of(scan_rows(store, node, query), store, node, query)
+    with closing(store.snapshot()) as snapshot:
+        return _page_of(scan_rows(snapshot, node, query), snapshot, node, query)
 
 
 def read_index_page(snapshot: StoreSnapshot, node: StoreNode, query: Query) -> Page:
@@ -188,7 +192,7 @@ def scan_rows(
     window = window_of(node)
     if window is not None:
         for at, found in find_windows(
-            store,
+            node.visible(store, query.from_key, query.to_key),
             window,
             from_key=query.from_key,
             to_key=query.to_key,

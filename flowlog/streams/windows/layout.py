@@ -33,7 +33,16 @@ from .keys import (
     store_key_of_changelog,
     unflagged,
 )
-from .kinds import CustomWindow, GridWindow, SessionWindow, SlidingWindow, SpanWindow, WindowKind
+from .kinds import (
+    CustomWindow,
+    GridWindow,
+    HoppingWindow,
+    SessionWindow,
+    SlidingWindow,
+    SpanWindow,
+    WindowKind,
+)
+from .panes import CURSOR_KEY, PREFIX_BYTES
 from .session_log import SessionLog
 
 _FAILING_FORMATS: Final = ("json", "agg", "int", "float", "str")
@@ -64,6 +73,11 @@ def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
         hidden = RowKind("hidden window", owner, retention, HIDDEN_BEGIN, HIDDEN_END)
     if isinstance(window, CustomWindow):
         others.append(RowKind("end of a window", PARTITION, retention, HIDDEN_BEGIN, HIDDEN_END))
+    if isinstance(window, HoppingWindow):
+        others += (
+            RowKind("pane", KeyAfter(PREFIX_BYTES), Expiry.WHEN_DUE, NEW_ROWS, CURSOR_KEY),
+            RowKind("cursor of the panes", PARTITION, Expiry.NEVER, CURSOR_KEY, HIDDEN_BEGIN),
+        )
     log_form = None
     if isinstance(window, SessionWindow) and state_format in _FAILING_FORMATS:
         log_form = partial(SessionLog, window.wait_ms)

@@ -16,6 +16,7 @@ class OpenWindows:
         self._known = set(starts)
         self._heap = list(self._known)
         heapq.heapify(self._heap)
+        self._last_ms = max(self._heap, default=0)
 
     def __len__(self) -> int:
         return len(self._heap)
@@ -24,6 +25,7 @@ class OpenWindows:
         """Note a window; a known one changes nothing."""
         if start_ms not in self._known:
             self._known.add(start_ms)
+            self._last_ms = max(self._last_ms, start_ms) if self._heap else start_ms
             heapq.heappush(self._heap, start_ms)
 
     def first_start_ms(self) -> int | None:
@@ -32,7 +34,7 @@ class OpenWindows:
 
     def last_start_ms(self) -> int | None:
         """The start of the youngest window."""
-        return max(self._heap, default=None)
+        return self._last_ms if self._heap else None
 
     def close(self, *, wait_ms: int, stream_time_ms: int) -> Iterator[int]:
         """Forget and yield the starts of the windows that are closed now, the oldest first."""

@@ -12,12 +12,13 @@ A reader of 0.2.0 takes such a record for a session, and fails at the first two 
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections import OrderedDict, defaultdict
 from itertools import islice
 from typing import Final
 
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, ChangelogRow, Flushed, unpack_value
-from flowlog.streams.state.store import Change, Store
+from flowlog.streams.state.store import Store
 
 from .keys import (
     HIDDEN_BEGIN,
@@ -41,25 +42,36 @@ class SessionLog:
         first = next(store.scan(NEW_ROWS, HIDDEN_BEGIN), None)
         self.has_rows = first is not None
         self.is_misread = first is not None and len(first[1]) > TIMESTAMP_BYTES
+        self._starts_before: bytes = b""
+        """No named session starts this late; empty until it is looked up."""
 
     def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
         if not is_allowed:
             if not self.has_rows:
                 return
             self._rewrite_some(flushed, step_rows)
-        names = [_name_of(at) for at, _ in flushed.changes]
-        before = self._ends_of(names)
-        new = self._new_and_open(flushed.changes, names, before, time_ms) if is_allowed else set()
+        open_from = pack_start(max(1, time_ms - self._wait_ms))  # A time of 0 would not be logged.
+        starts_before = self._starts_before = self._starts_before or self._find_starts_before()
+        names = {
+            number: _name_of(at)
+            for number, (at, _) in enumerate(flushed.changes)
+            if at < NEW_ROWS and (at >= open_from or at[START_BYTES:] < starts_before)
+        }
+        before = self._ends_of(list(names.values()))
+        changes = (flushed.changes[n] for n, name in names.items() if name not in before)
+        new = self._not_stored(
+            [at for at, row in changes if row and is_allowed and at >= open_from]
+        )
         if not (before or new):
             return
         ends: dict[bytes, bytes | None] = dict(before)
         records: list[ChangelogRow | None] = list(flushed.changelog)
         deleted: dict[bytes, tuple[int, bytes]] = {}
-        for number in (n for n, name in enumerate(names) if name in before or name in new):
-            (at, stored), name = flushed.changes[number], names[number]
+        for number, name in names.items():
+            at, stored = flushed.changes[number]
             end, known = at[:START_BYTES], ends.get(name)
-            if at >= NEW_ROWS or known not in (end, None):
-                continue  # It is no session, or another with the same start has the name.
+            if known not in (end, None):
+                continue  # Another session with the same start has the name.
             if known and (stored is None or not is_allowed):
                 ends[name], deleted[name] = None, (number, end)
                 records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
@@ -72,6 +84,8 @@ class SessionLog:
                 value = UNREADABLE + (known or _NO_END) + stored[TIMESTAMP_BYTES:]
                 records[number] = span_changelog_key_of_store(name), value, int.from_bytes(end)
                 ends[name], self.has_rows = end, True
+                after = pack_start(int.from_bytes(name[START_BYTES:SPAN_BYTES]) + 1)
+                self._starts_before = max(self._starts_before, after)
         flushed.changelog[:] = filter(None, records)
         flushed.changes += (one for one in ends.items() if one[1] != before.get(one[0]))
 
@@ -79,18 +93,15 @@ class SessionLog:
         found = self._store.get_many(names) if names and self.has_rows else ()
         return {name: end for name, end in zip(names, found, strict=False) if end}
 
-    def _new_and_open(
-        self, changes: list[Change], names: list[bytes], ends: dict[bytes, bytes], time_ms: int
-    ) -> set[bytes]:
-        """The sessions that can get a name, and these names. A timestamp of 0 would not reach the log."""
-        open_from = pack_start(max(1, time_ms - self._wait_ms))
-        found = [
-            (at, name)
-            for (at, stored), name in zip(changes, names, strict=True)
-            if open_from <= at < NEW_ROWS and stored is not None and name not in ends
-        ]
-        stored = self._store.get_many([at for at, _ in found]) if found else []
-        return {key for one, row in zip(found, stored, strict=True) if row is None for key in one}
+    def _find_starts_before(self) -> bytes:
+        def is_past_all(start_ms: int) -> bool:
+            return not any(self._store.scan(NEW_ROWS + pack_start(start_ms), HIDDEN_BEGIN))
+
+        return pack_start(bisect_left(range(2**62), True, key=is_past_all) if self.has_rows else 0)
+
+    def _not_stored(self, keys: list[bytes]) -> set[bytes]:
+        found = self._store.get_many(keys) if keys else []
+        return {at for at, stored in zip(keys, found, strict=True) if stored is None}
 
     def _is_new(self, at: bytes, new: set[bytes], deleted: dict[bytes, tuple[int, bytes]]) -> bool:
         """Whether the session has no record under its end."""

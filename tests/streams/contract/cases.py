@@ -167,6 +167,13 @@ for kind, window in WINDOWS.items():
     case(partial(windows, window), name=kind, by=[True], stragglers_h=(2, 2, 2))
 
 
+@case(by=BOTH, folds_columns=True, stragglers_h=(2, 2, 2))
+def panes(kit):
+    window = fl.hopping("20h", every="90m", **KEPT)
+    yield kit.total("totals", window=window, emit="close")
+    yield kit.events.count(name="counts", window=window, emit="close")
+
+
 def window_rows(window, kit):
     rows = kit.events.count(name="counts", window=window).to_table(name="rows-of-counts")
     yield rows

@@ -89,6 +89,11 @@ class ChangelogPair:
         statement = f"DELETE FROM rows WHERE key = ? AND {side}_ms IS NULL"
         return self._rows.executemany(statement, ((key,) for key in keys)).rowcount
 
+    def values_of(self, key: bytes) -> list[bytes]:
+        """The values that a key has in either topic."""
+        rows = self._rows.execute("SELECT old, new FROM rows WHERE key = ?", (key,))
+        return [value for row in rows for value in row if value is not None]
+
     def differences(self) -> Iterator[RowPair]:
         """The rows whose values or timestamps differ, in the order of their keys."""
         query = f"SELECT key, part, old, new, old_ms FROM rows WHERE {_DIFFER} ORDER BY key"

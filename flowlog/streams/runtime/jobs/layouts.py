@@ -1,7 +1,8 @@
 """Lets the steps store rows of `LAYOUT_FORMAT` once every task of the app has a worker that reads them.
 
 So workers of earlier releases go on during a rolling upgrade. The earlier rows need no conversion: the steps
-read both layouts. With `OLD_LAYOUTS` set, the steps convert the new rows back, some at each commit.
+read both layouts. With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
+Panes are given up before their task takes input, also if changed code cannot use them.
 """
 
 from __future__ import annotations
@@ -11,9 +12,12 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import LayoutUse, TaskPosition
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.windows.panes import read_cursor
 
 from .barrier import Positions
 from .job import IsOver, Job, JobTools, Need
@@ -24,17 +28,45 @@ OLD_LAYOUTS: Final = "FLOWLOG_OLD_LAYOUTS"
 
 
 class LayoutShare(Share):
-    """It holds nothing back."""
+    """While stores give up their panes, it holds the input, the time and the queries of these."""
 
-    def __init__(self, task: Task, last: LayoutUse, *, least: LayoutUse, is_allowed: bool) -> None:
-        """`least`: what its commits say while the task has no such rows."""
+    def __init__(self, task: Task, last: LayoutUse, *, is_wanted: bool, is_allowed: bool) -> None:
         super().__init__(task)
         self.is_allowed = is_allowed
-        self._committed, self._least = last, least
+        self._committed = last
+        self._least = LayoutUse.READABLE if is_wanted else LayoutUse.UNKNOWN
+        self._converting = [
+            node
+            for node in task.sub_topology.stores
+            if node.panes and not (is_wanted and node.uses_panes) and self._has_panes(node)
+        ]
 
     def start(self) -> None:
+        self.allow(is_allowed=self.is_allowed)
+        self._converting = [
+            x for x in self._converting if not self.task.pipeline.stage_of(x).is_off
+        ]
+        self._hold()
+
+    def allow(self, *, is_allowed: bool) -> None:
+        self.is_allowed = is_allowed
         for stage in self.task.pipeline.operator_stages:
-            stage.operator.may_use_new_layout = self.is_allowed
+            stage.operator.may_use_new_layout = is_allowed
+
+    def convert(self) -> None:
+        """Take one step. The task must have nothing to commit before, and be committed after."""
+        node, task = self._converting[0], self.task
+        assert node.panes is not None, node.name
+        flushed = node.panes.give_up_some(task.stores[node.name], Operator.step_rows)
+        task.pipeline.migrated[node.name] = flushed
+
+    def _has_panes(self, node: StoreNode) -> bool:
+        return read_cursor(self.task.stores[node.name]) is not None
+
+    def _hold(self) -> None:
+        self.holds_input = self.holds_time = self.holds_handover = bool(self._converting)
+        self.task.pipeline.is_converting = self.holds_input
+        self.incomplete = frozenset(node.name for node in self._converting)
 
     def position_fields(self) -> Mapping[str, Any]:
         return {"layouts": self._use()}
@@ -43,18 +75,25 @@ class LayoutShare(Share):
         before, self._committed = self._committed, self._use()
         if before is LayoutUse.STORED and self._committed is LayoutUse.UNKNOWN:
             log.info("%s: task %s has only the layouts of 0.2.0 now", self.task.app, self.task.id)
+        if self._converting and not self._has_panes(self._converting[0]):
+            self.task.pipeline.stage_of(self._converting.pop(0)).build_again()
+            self._hold()
+            self.task.shares.refresh()
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the last commit has a higher format than the task needs now."""
+        return self._committed is LayoutUse.STORED and self._use() is not LayoutUse.STORED
 
     def _use(self) -> LayoutUse:
         """A step that a rebuild has switched off does not know its rows."""
         stages = self.task.pipeline.operator_stages
         is_unknown = self._committed is LayoutUse.STORED and any(one.is_off for one in stages)
-        is_stored = is_unknown or any(one.has_new_layout for one in stages)
+        is_stored = is_unknown or self._converting or any(one.has_new_layout for one in stages)
         return LayoutUse.STORED if is_stored else self._least
 
 
 class LayoutJob(Job[LayoutShare]):
-    """The steps do its work as they flush, so it takes no steps itself."""
-
     name = "a change of layouts"
 
     def __init__(self, tools: JobTools) -> None:
@@ -65,8 +104,9 @@ class LayoutJob(Job[LayoutShare]):
 
     def join(self, task: Task, last: TaskPosition) -> LayoutShare:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
-        least = LayoutUse.READABLE if self._is_wanted else LayoutUse.UNKNOWN
-        return LayoutShare(task, last.layouts, least=least, is_allowed=self._is_allowed)
+        return LayoutShare(
+            task, last.layouts, is_wanted=self._is_wanted, is_allowed=self._is_allowed
+        )
 
     def poll(self, shares: Sequence[LayoutShare]) -> Sequence[LayoutShare]:
         if self._is_wanted and not self._is_allowed and shares:
@@ -74,15 +114,19 @@ class LayoutJob(Job[LayoutShare]):
                 self._is_allowed = self._barriers.has_passed("layouts", self._can_all_read)
         for share in shares if self._is_allowed else ():
             if not share.is_allowed:
-                share.is_allowed = True
-                share.start()
-        return ()
+                share.allow(is_allowed=True)
+        return [
+            one for one in shares if one.holds_input or (not self._is_wanted and one.is_outdated)
+        ]
 
-    def need(self, share: LayoutShare) -> Need | None:
-        return None
+    def need(self, share: LayoutShare) -> Need:
+        return Need.COMMIT
 
     def step(self, share: LayoutShare, is_over: IsOver) -> bool:
-        return False
+        share.task.progress.needs_commit = True
+        if share.holds_input:
+            share.convert()
+        return True
 
     def _can_all_read(self, positions: Positions) -> bool:
         topics = self._links.topics.topology.source_topics()

@@ -16,16 +16,17 @@ from .resync import ResyncJob
 from .scheduler import JobTable
 
 JOBS: Final[JobTable] = {
-    DueResultsJob: (),
-    MigrationJob: (DueResultsJob,),
-    ErasureJob: (DueResultsJob, MigrationJob),
-    BackfillJob: (DueResultsJob, MigrationJob, ErasureJob),
-    HistoryJob: (DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    ReplayJob: (DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    ResyncJob: (DueResultsJob, MigrationJob, ErasureJob),
-    IndexJob: (),
     LayoutJob: (),
+    DueResultsJob: (LayoutJob,),
+    MigrationJob: (LayoutJob, DueResultsJob),
+    ErasureJob: (LayoutJob, DueResultsJob, MigrationJob),
+    BackfillJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
+    HistoryJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
+    ReplayJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
+    ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
+    IndexJob: (),
 }
-"""Due results, a migration and an erasure go through stored rows once, so no other job may change or emit rows meanwhile.
+"""A change of layouts, due results, a migration and an erasure go through stored rows once, so no other job may
+change or emit rows meanwhile.
 A backfill gives new tables the records in their order, so no letter may get between them, and no window
 may close before the backfill has ended."""

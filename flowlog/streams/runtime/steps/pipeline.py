@@ -83,6 +83,8 @@ class Pipeline:
         self._written_changelogs: set[str] = set()
         self.is_migrating = False
         """While it is, no operator runs: it could not read its store."""
+        self.is_converting = False
+        """Likewise, while a store gives up its panes."""
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._flushed: dict[str, Flushed] = {}
@@ -258,7 +260,7 @@ class Pipeline:
 
         Returns False if it has to wait for async calls; call it again then.
         """
-        if self.is_migrating:
+        if self.is_migrating or self.is_converting:
             while self.migrated:
                 name, flushed = self.migrated.popitem()
                 next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
@@ -292,7 +294,7 @@ class Pipeline:
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
-            if not self.is_migrating:
+            if not (self.is_migrating or self.is_converting):
                 stage.written(self._around.memory)
         self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()

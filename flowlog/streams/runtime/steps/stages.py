@@ -207,11 +207,19 @@ class OperatorStage:
                 rest = layout.value_without(at, unpack_value(stored)[1], keys)
                 self._erased.changes.append((at, rest and pack_value(time_ms, rest)))
                 self._erased.changelog.append((layout.changelog_key(at), rest, time_ms))
-            self._build_on({**stores, name: WithoutRows(stores[name], dict(self._erased.changes))})
+            without = WithoutRows(stores[name], dict(self._erased.changes))
+            self._build_on({**stores, name: without}, self.now_ms)
 
-    def _build_on(self, stores: Mapping[str, Store]) -> None:
+    def build_again(self) -> None:
+        """Its store has changed, and its operator has not run since it was built."""
+        is_due = self.operator.due is not None
+        self._build_on(self._context.stores, self._context.now_ms)
+        if is_due:
+            self.operator.resume_due(self._due_until_ms, self._due_count)
+
+    def _build_on(self, stores: Mapping[str, Store], now_ms: int) -> None:
         may_use_new_layout = self.operator.may_use_new_layout
-        self.operator = self.node.build(replace(self._context, stores=stores, now_ms=self.now_ms))
+        self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
         self.operator.may_use_new_layout = may_use_new_layout
 
     @property
@@ -222,8 +230,8 @@ class OperatorStage:
     @property
     def needs_commit(self) -> bool:
         """Whether it has rows left to delete or to convert."""
-        is_converting = not self.operator.may_use_new_layout and self.has_new_layout
-        return self.operator.is_expiring or is_converting
+        has_names = self._log_form is not None and self._log_form.has_rows
+        return self.operator.is_expiring or (has_names and not self.operator.may_use_new_layout)
 
     def to_log_form(self, flushed: Flushed) -> None:
         """See `LogForm.write`."""
@@ -268,7 +276,7 @@ class OperatorStage:
         """The commit is done. The row cache is resized to fit the memory budget."""
         if self._erased.changes:
             self._erased = Flushed()
-            self._build_on(self._context.stores)
+            self._build_on(self._context.stores, self.now_ms)
         self.operator.cache_entries = memory.rows(self._row_bytes)
         self.operator.written(self.now_ms)
 

@@ -28,12 +28,13 @@ from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout, row_per_key
-from flowlog.streams.state.store import Store
+from flowlog.streams.state.store import Store, StoreReader
 from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.migrations import StateMigration, chained
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import SPAN_BYTES
 from flowlog.streams.windows.kinds import SessionWindow, WindowKind
+from flowlog.streams.windows.panes import MergedWindows, Panes
 from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
@@ -459,7 +460,23 @@ class StoreNode(OperatorNode, ABC):
     @property
     def knows_new_layout(self) -> bool:
         """Whether its store may get rows of `LAYOUT_FORMAT`."""
-        return self.layout.log_form is not None
+        return self.layout.log_form is not None or self.uses_panes
+
+    @property
+    def panes(self) -> Panes | None:
+        """How to read the panes that its store may have, also from earlier code."""
+        return None
+
+    @property
+    def uses_panes(self) -> bool:
+        """Whether its operator can work on a store with panes."""
+        return False
+
+    def visible(
+        self, store: StoreReader, from_key: bytes = b"", to_key: bytes | None = None
+    ) -> StoreReader:
+        """A store in which each window of these keys is a row. With `panes`, pass a snapshot."""
+        return store if self.panes is None else MergedWindows(store, self.panes, from_key, to_key)
 
     @property
     def ttl_expiry(self) -> Expiry:
@@ -477,7 +494,8 @@ class StoreNode(OperatorNode, ABC):
     def keys_in(self, store: Store) -> Iterator[bytes]:
         """The keys in the store's order; one with several windows may come several times."""
         if self.window is not None:
-            return (found.key for _, found in find_windows(store, self.window) if found is not None)
+            windows = find_windows(self.visible(store), self.window)
+            return (found.key for _, found in windows if found is not None)
         main = self.layout.main
         return (self.layout.emitted_key(at) for at, _ in store.scan(main.begin, main.end))
 

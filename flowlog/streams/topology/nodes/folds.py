@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, repeat
-from operator import contains, itemgetter
+from operator import add, contains, itemgetter
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -29,7 +29,7 @@ from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.window_choice import make_window_table
 from flowlog.streams.operators.window_rows import ExpiredRows
 from flowlog.streams.records import Tombstone
-from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
@@ -45,6 +45,7 @@ from flowlog.streams.windows.kinds import (
     window_text,
 )
 from flowlog.streams.windows.layout import rows_layout, window_layout
+from flowlog.streams.windows.panes import HOPS_MIN, Panes
 from flowlog.streams.windows.stored import is_closed
 
 from .base import Node, StoreNode, UserStateNode
@@ -338,6 +339,29 @@ class WindowedFoldNode(FoldNode):
     def declare_rows(self) -> StoreLayout:
         return window_layout(self.window, self.state_serde.format)
 
+    @cached_property
+    def panes(self) -> Panes | None:
+        """A count may become a function, and a column that is not exact may be added."""
+        window, ready = self.window, self.aggregation
+        if not (isinstance(window, HoppingWindow) and self.emits_on_close):
+            return None
+        if window.size_ms < HOPS_MIN * window.every_ms:
+            return None
+        if ready is None:
+            return Panes(window, int, add, INT.encode, INT.decode)
+        return Panes(
+            window, ready.init, ready.merge, ready.state_serde.encode, ready.state_serde.decode
+        )
+
+    @property
+    def uses_panes(self) -> bool:
+        """An index needs each open window as a row."""
+        is_exact = self.is_count or (
+            self.aggregation is not None and self.aggregation.merges_exactly
+        )
+        takes_records = not (self.folds_rows or self.takes_windows)
+        return self.panes is not None and is_exact and takes_records and not self.indexes
+
     def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
         if self.emits_on_close:
             return not is_closed(self.window, row_key, time_ms)
@@ -353,6 +377,7 @@ class WindowedFoldNode(FoldNode):
             self.window,
             emit=self.emit,
             takes_windows=self.takes_windows,
+            panes=self.panes if self.uses_panes else None,
             stream_time_ms=context.now_ms,
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,

@@ -27,6 +27,8 @@ from flowlog.streams.stored.versions import FailedStep, HeldCut, Step, Versions
 from flowlog.streams.topology.names import application_id, changelog_topic
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.keys import UNREADABLE, changelog_key_of_store, store_key_of_changelog
+from flowlog.streams.windows.panes import CURSOR_KEY
 from flowlog.streams.windows.session_log import SessionRecords
 
 SAMPLES: Final = 3
@@ -55,7 +57,10 @@ class DiffSample:
 
 @dataclass(frozen=True, slots=True)
 class TableDiff:
-    """`not_compared`: rows that were written after the cut, and whose history is compacted."""
+    """`not_compared`: rows that were written after the cut, and whose history is compacted.
+
+    The panes that differ count there too, in place of their open windows.
+    """
 
     table: str
     added: int
@@ -153,7 +158,12 @@ def _compare(
 ) -> TableDiff:
     counts, samples = Counter[RowChange](), list[DiffSample]()
     prefix = node.stored_key(b"") if node else b""
+    cursor_key = changelog_key_of_store(CURSOR_KEY)
+    cursor = min((one[len(UNREADABLE) :] for one in pair.values_of(cursor_key)), default=None)
     for row in pair.differences():
+        if cursor and row.key != INPUTS_KEY and store_key_of_changelog(row.key) >= cursor:
+            unknown += row.key != cursor_key and row.old != row.new
+            continue
         old, new = _result(node, row.old), _result(node, row.new)
         if old == new or row.key == INPUTS_KEY or not row.key.startswith(prefix):
             continue
