@@ -25,9 +25,9 @@ def create_topics(bootstrap: str, source: str, target: str) -> None:
     create_output(bootstrap, target)
 
 
-def create_input(bootstrap: str, *names: str) -> None:
+def create_input(bootstrap: str, *names: str, partition_count: int = PARTITION_COUNT) -> None:
     """Topics that keep everything: the events lie in the past, and would be old enough to go."""
-    _create(bootstrap, [NewTopic(n, PARTITION_COUNT, 1, config=_KEPT) for n in names])
+    _create(bootstrap, [NewTopic(n, partition_count, 1, config=_KEPT) for n in names])
 
 
 def create_output(bootstrap: str, name: str) -> None:

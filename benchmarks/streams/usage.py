@@ -53,9 +53,18 @@ class Usage:
 
 def compiler_usage(pid: int) -> Usage:
     """The usage of a JVM's just-in-time compilers, which is low once the JVM is warm."""
+    return Usage(_compiler_threads(pid), thread_cpu_seconds)
+
+
+def compiler_cpu_s(pid: int) -> float:
+    """What these compilers have used so far; 0 for another kind of process."""
+    return thread_cpu_seconds(*_compiler_threads(pid))
+
+
+def _compiler_threads(pid: int) -> list[int]:
     threads = []
     for thread in Path(f"/proc/{pid}/task").glob("*"):
         with suppress(OSError):  # The thread has ended.
             if "CompilerThre" in (thread / "comm").read_text():
                 threads.append(int(thread.name))
-    return Usage(threads, thread_cpu_seconds)
+    return threads

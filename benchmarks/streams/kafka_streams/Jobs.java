@@ -48,6 +48,9 @@ public final class Jobs {
             case "frames" -> channelTotals(bids);
             case "large" -> latest(bids);
             case "restore" -> bids.groupByKey().count().toStream();
+            case "live-sessions" -> liveSessions(bids);
+            case "live-tables3" -> liveTables(bids, 3);
+            case "live-tables30" -> liveTables(bids, 30);
             default -> throw new IllegalArgumentException(run.job());
         };
         answers.mapValues(value -> (Object) value)
@@ -79,6 +82,23 @@ public final class Jobs {
             .windowedBy(SessionWindows.ofInactivityGapAndGrace(ofSeconds(10), LONG_GRACE))
             .count()
             .toStream().mapValues(count -> count == null ? null : Map.of("bids", count));
+    }
+
+    private static KStream<?, ?> liveSessions(KStream<String, Bid> bids) {
+        return bids.map((id, bid) -> KeyValue.pair(Long.toString(bid.bidder), bid.date_time))
+            .groupByKey(Grouped.with(TEXT, LONG))
+            .windowedBy(SessionWindows.ofInactivityGapAndGrace(ofSeconds(10), GRACE))
+            .reduce(Math::max)
+            .toStream().mapValues(last -> last == null ? null : Map.of("last", last));
+    }
+
+    private static KStream<?, ?> liveTables(KStream<String, Bid> bids, int count) {
+        KGroupedStream<String, Long> times =
+            bids.mapValues(bid -> bid.date_time).groupByKey(Grouped.with(TEXT, LONG));
+        for (int number = 1; number < count; number++) {
+            times.reduce(Math::max);
+        }
+        return times.reduce(Math::max).toStream().mapValues(last -> Map.of("last", last));
     }
 
     private static KStream<?, ?> q17(KStream<String, Bid> bids) {

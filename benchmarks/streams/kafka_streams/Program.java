@@ -32,10 +32,13 @@ public final class Program {
         settings.put("state.dir", run.folder());
         settings.put("default.key.serde", Serdes.StringSerde.class);
         settings.put("processing.guarantee", "exactly_once_v2");
+        settings.put("num.stream.threads", run.threads());
+        if (run.job().startsWith("live-")) {
+            return settings;  // It commits every 100 ms, as flowlog does.
+        }
         // Each commit flushes the caches, so the default of 100 would be slower.
         settings.put("commit.interval.ms", 1000);
         settings.put("transaction.timeout.ms", 60_000);
-        settings.put("num.stream.threads", run.threads());
         settings.put("topology.optimization", "all");
         settings.put("statestore.cache.max.bytes", run.hasSmallCache() ? 0 : 256 << 20);
         if (run.hasSmallCache()) {

@@ -40,6 +40,11 @@ class Visit:
 
 
 @dataclass
+class Last:
+    last: int = 0
+
+
+@dataclass
 class Ranks:
     low: int = 0
     medium: int = 0
@@ -187,16 +192,44 @@ def restore(app: fl.App, bids: Bids, target: str) -> None:
     counts.to(app.topic(target, value=int))
 
 
+def live_sessions(app: fl.App, bids: Bids, target: str) -> None:
+    """The time of the last bid in each session of a bidder, whenever it changes."""
+
+    @app.table(bids, by=lambda bid: str(bid.bidder), window=fl.session("10s", grace=GRACE))
+    def visits(visit: Last, bid: Bid) -> Last:
+        return Last(max(visit.last, bid.date_time))
+
+    @visits.merge
+    def one_visit(earlier: Last, later: Last) -> Last:
+        return Last(max(earlier.last, later.last))
+
+    visits.to(_windows(app, target, Last))
+
+
+def live_tables(app: fl.App, bids: Bids, target: str, count: int) -> None:
+    """The time of each auction's last bid, in many tables."""
+
+    def last_bid(before: Last, bid: Bid) -> Last:
+        return Last(max(before.last, bid.date_time))
+
+    tables = [app.table(bids, name=f"last{number}")(last_bid) for number in range(count)]
+    tables[-1].to(app.topic(target, value=Last))
+
+
 def _windows(app: fl.App, name: str, value: type = dict) -> fl.Topic[fl.Windowed[str], Any]:
     return app.topic(name, key=fl.Windowed[str], value=value)
 
 
 _JOBS: Final = {
     job.__name__: job for job in (q1, q2, q5, q7, q11, q17, q4, fold, frames, large, restore)
-}
+} | {"live-sessions": live_sessions}
 
 
 def build(job: str, source: str, target: str, app: fl.App) -> fl.App:
     """Add a job to an app, and return the app."""
-    _JOBS[job](app, app.topic(source, value=Bid, ts="date_time"), target)
+    bids = app.topic(source, value=Bid, ts="date_time")
+    if job.startswith("live-tables"):
+        live_tables(app, bids, target, int(job.removeprefix("live-tables")))
+    else:
+        _JOBS[job](app, bids, target)
     return app

@@ -1,0 +1,238 @@
+"""`python -m benchmarks.streams.live`: what a steady trickle costs, beside Kafka Streams.
+
+Both commit every 100 ms, exactly once, and have their default settings otherwise. The jobs:
+
+    sessions    each bidder's sessions, behind a repartition topic
+    tables3     3 tables of each auction (or tables30), without a repartition topic
+
+Each run warms up, measures under a steady rate, and then measures without input. A JVM also gets a
+burst first, and the time of its compiler threads is not counted.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import signal
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, replace
+from itertools import pairwise, product
+from pathlib import Path
+from statistics import quantiles
+from typing import Final
+from uuid import uuid4
+
+import confluent_kafka as ck
+import orjson
+
+from benchmarks import report
+from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, cpu_seconds, resident_mb
+from benchmarks.streams.frameworks import FRAMEWORKS, Flowlog, Framework, Peer, close_peers
+from benchmarks.streams.program import Program
+from benchmarks.streams.programs.model import Bid
+from benchmarks.streams.topics import create_input, delete_topics
+from benchmarks.streams.usage import compiler_cpu_s
+from flowlog.base.ports import free_port
+from flowlog.client.cluster import Cluster
+from flowlog.client.log_dirs import describe_log_dirs
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.transports.direct.transport import admin_of
+
+KEY_COUNT: Final = 2_000
+BURST_EVENTS: Final = 50_000
+SETTLE_S: Final = 4.0
+"""After the last event, a worker needs this long to become idle."""
+_DEADLINE_S: Final = 180.0
+_HEAD: Final = (
+    *("job", "partitions", "", "CPU, %", "idle, %", "broker, %", "kB/s written", "records/s"),
+    *("MB", "descriptors", "p50, ms", "p99, ms", "longest pause, ms"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Totals:
+    """What a run has used so far. `records` are those of its own topics, with their markers."""
+
+    at_s: float
+    worker_s: float
+    broker_s: float
+    written_bytes: int
+    records: int
+
+
+class Traffic:
+    """Sends bids that carry the time of their sending, and notes when their answers are read."""
+
+    def __init__(self, bootstrap: str, source: str, target: str, partition_count: int) -> None:
+        common = {"bootstrap.servers": bootstrap, "log_level": 0}
+        self._producer = ck.Producer({**common, "partitioner": "murmur2_random", "linger.ms": 5})
+        self._consumer = ck.Consumer({**common, "group.id": "reader"})
+        self._consumer.assign([ck.TopicPartition(target, n, 0) for n in range(partition_count)])
+        self._source, self._random = source, random.Random(1)
+        self._answered_ms = self._sent_ms = 0
+        self.latencies_ms: list[float] = []
+        self.answered_s: list[float] = []
+
+    def send(self, count: int) -> None:
+        for _ in range(count):
+            auction, bidder = (self._random.randrange(KEY_COUNT) for _ in range(2))
+            now_ms = self._sent_ms = int(time.time() * 1000)
+            bid = Bid(auction, bidder, 100, "Apple", "u" * 58, now_ms, "x" * 70)
+            self._producer.produce(self._source, orjson.dumps(bid), str(auction), timestamp=now_ms)
+
+    def run(self, rate: int, seconds: float) -> None:
+        """Forget the earlier answers, and send at a steady rate."""
+        self.latencies_ms, self.answered_s = [], []
+        started_s, count = time.monotonic(), 0
+        while (passed_s := time.monotonic() - started_s) < seconds:
+            due = int(passed_s * rate) - count
+            self.send(due)
+            count += due
+            self._read()
+
+    def has_all_answers(self) -> bool:
+        while self._read():
+            pass
+        return self._answered_ms >= self._sent_ms
+
+    def _read(self) -> bool:
+        messages = self._consumer.consume(10_000, 0.005)
+        for message in messages:
+            if not message.error() and message.value():  # A session that grows may be deleted.
+                sent_ms = orjson.loads(message.value())["last"]
+                self._answered_ms = max(self._answered_ms, sent_ms)
+                self.latencies_ms.append(time.time() * 1000 - sent_ms)
+                self.answered_s.append(time.monotonic())
+        return bool(messages)
+
+    def close(self) -> None:
+        self._producer.flush(_DEADLINE_S)
+        self._consumer.close()
+
+
+class LiveRun:
+    """One framework's run of one job."""
+
+    def __init__(self, server: FlowlogServer | KafkaServer, framework: Framework) -> None:
+        self._server, self._framework = server, framework
+        self._bootstrap, self._name = f"127.0.0.1:{server.port}", f"live-{uuid4().hex[:8]}"
+        self._source, self._target = f"{self._name}-events", f"{self._name}-answers"
+        self._cluster = Cluster(ClientSettings(bootstrap=self._bootstrap))
+
+    def measure(self, job: str, partition_count: int, options: argparse.Namespace) -> list[str]:
+        """The cells of its row, from the CPU time on."""
+        bootstrap, topics = self._bootstrap, (self._source, self._target)
+        create_input(bootstrap, *topics, partition_count=partition_count)
+        with ExitStack() as stack:
+            stack.callback(delete_topics, bootstrap, self._name)
+            traffic = stack.enter_context(closing(Traffic(bootstrap, *topics, partition_count)))
+            running = self._framework.running(f"live-{job}", bootstrap, *topics, self._name)
+            [program] = stack.enter_context(running)
+            is_jvm = isinstance(self._framework, Peer)
+            traffic.send(BURST_EVENTS if is_jvm and not options.quick else KEY_COUNT)
+            program.wait_until(traffic.has_all_answers, "answer", _DEADLINE_S)
+            traffic.run(options.rate, options.warm_up * (3 if is_jvm else 1))
+            program.wait_until(traffic.has_all_answers, "keep up", _DEADLINE_S)
+            before = self._totals(program)
+            traffic.run(options.rate, options.seconds)
+            after = self._totals(program)
+            cuts = quantiles(traffic.latencies_ms, n=100)
+            pause_s = max(later - earlier for earlier, later in pairwise(traffic.answered_s))
+            descriptor_count = len(os.listdir(f"/proc/{program.pid}/fd"))
+            memory_mb = resident_mb(program.pid) or 0.0
+            program.wait_until(traffic.has_all_answers, "keep up", _DEADLINE_S)
+            idle_share = self._idle_share(program, traffic, options.idle)
+        seconds = after.at_s - before.at_s
+        figures = (
+            100 * (after.worker_s - before.worker_s) / seconds,
+            100 * idle_share,
+            100 * (after.broker_s - before.broker_s) / seconds,
+            (after.written_bytes - before.written_bytes) / 1000 / seconds,
+            (after.records - before.records) / seconds,
+            *(memory_mb, descriptor_count, cuts[49], cuts[98], pause_s * 1000),
+        )
+        return [report.number(figure) for figure in figures]
+
+    def _idle_share(self, program: Program, traffic: Traffic, seconds: float) -> float:
+        if not seconds:
+            return float("nan")
+        traffic.run(0, SETTLE_S)
+        before_s = _worker_s(program)
+        traffic.run(0, seconds)
+        return (_worker_s(program) - before_s) / seconds
+
+    def _totals(self, program: Program) -> Totals:
+        """The bytes include the group's commits, but not the input."""
+        cluster = self._cluster
+        names = set(cluster.topic_names()) - {self._source}
+        topics = {name: cluster.partitions_of(name) for name in names}
+        [folder] = describe_log_dirs(cluster.wire, cluster.known_addresses()[0], topics)
+        own = [
+            part
+            for part in folder.sizes
+            if part.topic.startswith(self._name) and part.topic != self._target
+        ]
+        return Totals(
+            records=sum(admin_of(cluster).end_offsets(own).values()),
+            written_bytes=sum(folder.sizes.values()),
+            at_s=time.monotonic(),
+            worker_s=_worker_s(program),
+            broker_s=cpu_seconds(*self._server.pids),
+        )
+
+
+def _worker_s(program: Program) -> float:
+    return cpu_seconds(program.pid) - compiler_cpu_s(program.pid)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Measure, and print each row and the table."""
+    options = _options(arguments)
+    frameworks = [FRAMEWORKS[name] for name in options.frameworks.split(",") if name]
+    frameworks = [replace(f, thread_count=1) if isinstance(f, Peer) else f for f in frameworks]
+    if options.baseline:
+        frameworks.append(Flowlog("baseline", checkout=options.baseline))
+    print(report.machine(), flush=True)
+    server: FlowlogServer | KafkaServer = FlowlogServer()
+    if options.kafka_script:
+        server = KafkaServer(options.kafka_script, free_port(KAFKA_PORT))
+    server.start()
+    rows = []
+    try:
+        runs = product(options.jobs.split(","), options.partitions.split(","), frameworks)
+        for job, count, framework in runs:
+            cells = LiveRun(server, framework).measure(job, int(count), options)
+            rows.append([job, count, framework.name, *cells])
+            print(" ", *rows[-1], sep="  ", flush=True)
+    finally:
+        close_peers()
+        server.discard()
+    print(report.markdown(_HEAD, rows))
+    return 0
+
+
+def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.streams.live", description=__doc__)
+    parser.add_argument("--jobs", default="sessions,tables3,tables30")
+    parser.add_argument("--partitions", default="6,64")
+    parser.add_argument("--rate", type=int, default=200, help="events a second")
+    parser.add_argument("--seconds", type=float, default=40.0, help="of the measurement")
+    parser.add_argument("--warm-up", type=float, default=15.0, help="a JVM gets three times that")
+    parser.add_argument("--idle", type=float, default=10.0, help="seconds without input")
+    parser.add_argument("--frameworks", default="flowlog,kafka-streams")
+    parser.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
+    parser.add_argument("--kafka-script", type=Path, help="starts an Apache Kafka as the broker")
+    parser.add_argument("--quick", action="store_true", help="short runs, to see that it works")
+    options = parser.parse_args(arguments)
+    if options.quick:
+        options.seconds, options.warm_up, options.idle = 1.5, 0.0, 0.0
+    return options
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Remove the data then, too.
+    sys.exit(main())
