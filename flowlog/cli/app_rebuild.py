@@ -28,7 +28,7 @@ from flowlog.streams.control.planning.rebuild_plan import RebuildOptions, Rebuil
 from flowlog.streams.control.resources.inventory import kind_of
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.durations import to_ms, to_text
-from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.versions import PreviousVersion
 from flowlog.streams.topology.names import application_id
 from flowlog.streams.transports.direct.transport import admin_of

@@ -227,7 +227,7 @@ class Committer:
         self._note_changelog_ends(tasks)
         for task in tasks:
             for kept in task.stores.values():
-                kept.flush()
+                kept.flush(waits=False)
 
     def _note_changelog_ends(self, tasks: Sequence[Task]) -> None:
         """Right after a commit, record the changelog ends so that reopening needs no replay."""

@@ -36,12 +36,10 @@ from flowlog.streams.runtime.reporting.reporter import Reporter
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.serving.http_server import HttpServer, OpenPages
 from flowlog.streams.runtime.serving.served_worker import ServedWorker
-from flowlog.streams.runtime.tasks.task_set import (
-    DamagedStoreError,
-    OpenStore,
-    rocks_opener,
-)
-from flowlog.streams.state.budget import DEFAULT_MEMORY, OPEN_FILES_MIN, StateMemory
+from flowlog.streams.runtime.tasks.task_set import DamagedStoreError, OpenStore
+from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
+from flowlog.streams.state.rocks_database import OPEN_FILES_MIN
+from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.login_watch import LoginWatch
@@ -119,7 +117,8 @@ class Worker(ServedWorker):
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
-        open_store = open_store or rocks_opener(state_dir, self._name, memory)
+        tasks = [[node.name for node in one.stores] for one in app.topology().sub_topologies]
+        open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors)
         self._options = SessionOptions(
             open_store, memory, commit_interval_ms, standbys, connectors=self.connectors
@@ -145,7 +144,7 @@ class Worker(ServedWorker):
             ProcessingError: a step raised and its policy is to stop.
             FlowlogError: the cluster cannot be reached at start, or refuses for good.
         """
-        open_files.raise_limit()  # Each partition of each table needs some files.
+        open_files.raise_limit()  # Each task with tables needs some files.
         tuning = rare_garbage_collection() if owns_process else nullcontext()
         with tuning, undone_in_children(self._release_port):
             try:
@@ -167,7 +166,7 @@ class Worker(ServedWorker):
     def _out_of_files(self) -> StateError:
         return StateError(
             f"the worker has reached its limit of {open_files.current_limit():,} open files. Each"
-            f" partition of a table needs about {OPEN_FILES_MIN} of them",
+            f" task with tables needs about {OPEN_FILES_MIN} of them",
             hint="raise the hard limit (ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile in"
             " Docker), or share the partitions among more workers",
         )

@@ -81,7 +81,7 @@ class MemoryStore:
     def end_load(self) -> None:
         """Do nothing: this store needs no bulk-load mode."""
 
-    def flush(self) -> None:
+    def flush(self, *, waits: bool = True) -> None:
         """Nothing outlives the process."""
 
     def close(self) -> None:

@@ -2,7 +2,7 @@
 
 The iterators of rocksdict's own `Snapshot` do see them, so that class is of no use here.
 
-An iterator's bound is fixed when it is made. So until the store's next write, each read takes a new
+An iterator's bound is fixed when it is made. So until the database's next write, each read takes a new
 iterator with a bound of its own. Descending reads have none: rocksdict's lower bound does not work.
 """
 
@@ -11,7 +11,9 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import cache
+from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
@@ -20,14 +22,36 @@ from flowlog.streams.errors import StateError, StoreClosedError
 
 from .store import StorePosition
 
-DATA: Final = b"d"
-DATA_END: Final = b"e"
-POSITION_KEY: Final = b"p"
-INDEX: Final = b"x"
-INDEX_END: Final = b"y"
 CHUNK_ENTRIES: Final = 64
 SLOW_CHUNK_S: Final = 0.001
 """In CPU time. A chunk of an index takes this long if it skips thousands of deleted entries."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeySpace:
+    """The keys of one store in a RocksDB. All begin with `head`:
+
+    b"d" + key -> value          b"p" -> position (msgpack)          b"x" + key -> see `indexing`
+    """
+
+    head: bytes
+    data: bytes
+    data_end: bytes
+    position: bytes
+    index: bytes
+    end: bytes
+
+    @classmethod
+    def after(cls, head: bytes) -> KeySpace:
+        return cls(head, *(head + kind for kind in (b"d", b"e", b"p", b"x", b"y")))
+
+
+HOST_SPACE: Final = KeySpace.after(b"")
+
+
+def guest_space(name: str) -> KeySpace:
+    """For a store in the database of another."""
+    return KeySpace.after(b"z" + blake2b(name.encode(), digest_size=8).digest())
 
 
 def iterator_below(db: Any, end: bytes) -> Any:
@@ -53,32 +77,37 @@ class RocksSnapshot:
     def __init__(
         self,
         db: Any,
+        space: KeySpace,
         failure: Callable[[Exception, str], StateError],
         on_slow_index: Callable[[], None],
     ) -> None:
+        self.space = space
         self._on_slow_index = on_slow_index
         self._db = db
         self._sequence = db.latest_sequence_number()  # First: a write may come in between.
-        self._iterator = db.iter()
+        self._iterator = iterator_below(db, space.end)
         self._failure = failure
         self._lock = threading.Lock()
 
     def get(self, key: bytes) -> bytes | None:
-        return self.raw_get(DATA + key)
+        return self.raw_get(self.space.data + key)
 
     def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        for key, value in self.raw_scan(DATA + begin, DATA_END if end is None else DATA + end):
-            yield key[1:], value
+        head = self.space.data
+        last = self.space.data_end if end is None else head + end
+        for key, value in self.raw_scan(head + begin, last):
+            yield key[len(head) :], value
 
     def scan_index(
         self, begin: bytes, end: bytes | None, is_descending: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        last = INDEX_END if end is None else INDEX + end
-        for key, value in self.raw_scan(INDEX + begin, last, is_descending):
-            yield key[1:], value
+        head = self.space.index
+        last = self.space.end if end is None else head + end
+        for key, value in self.raw_scan(head + begin, last, is_descending):
+            yield key[len(head) :], value
 
     def position(self) -> StorePosition:
-        if (stored := self.raw_get(POSITION_KEY)) is None:
+        if (stored := self.raw_get(self.space.position)) is None:
             return StorePosition()
         return msgspec.msgpack.decode(stored, type=StorePosition)
 
@@ -99,7 +128,7 @@ class RocksSnapshot:
         while True:
             started_s = time.thread_time()
             chunk = self._chunk(begin, end, count, is_descending)
-            if begin >= INDEX and time.thread_time() - started_s > SLOW_CHUNK_S:
+            if begin >= self.space.index and time.thread_time() - started_s > SLOW_CHUNK_S:
                 self._on_slow_index()
             yield from chunk
             if len(chunk) < count:

@@ -126,15 +126,15 @@ class Store(StoreReader, Protocol):
         ...
 
     def end_load(self) -> None:
-        """End bulk loading; everything written so far survives a crash of the process."""
+        """End bulk loading."""
         ...
 
-    def flush(self) -> None:
-        """Make what has been written survive a crash of the process."""
+    def flush(self, *, waits: bool = True) -> None:
+        """Make what has been written survive a crash of the process; soon, unless it `waits`."""
         ...
 
     def close(self) -> None:
-        """Flush and close the store; it may be opened again."""
+        """Close the store; it may be opened again. The last store of a task flushes all of them."""
         ...
 
 

@@ -182,6 +182,6 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
 def test_state_options_override_the_environment(monkeypatch, options, variable, folder, memory):
     monkeypatch.setenv("FLOWLOG_STATE_MEMORY", variable)
     monkeypatch.setattr(module, "StateMemory", str)
-    monkeypatch.setattr(module, "rocks_opener", opener := Mock())
+    monkeypatch.setattr(module, "StoreFolders", opener := Mock())
     module.Worker(counting(), bootstrap="a:1", **options)
-    opener.assert_called_once_with(Path(folder), "app", memory)
+    opener.assert_called_once_with(Path(folder, "app"), memory, ANY)

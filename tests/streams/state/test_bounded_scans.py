@@ -43,7 +43,7 @@ def store(tmp_path):
 
 def test_reads_stop_at_the_end_of_their_range(store, monkeypatch):
     monkeypatch.setattr(rocks_snapshot, "_read_options", lambda: impatient)
-    store._db = ImpatientDatabase(store._db)
+    store._database.db = ImpatientDatabase(store._database.db)
     snapshot = store.snapshot()
     for scan in store.scan, snapshot.scan, snapshot.scan_index:
         assert list(scan(b"a", b"b")) == ROWS

@@ -15,20 +15,29 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flowlog.streams.errors import StateError, StoreClosedError
+from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import StoreCache
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.rocks import RocksStore
+from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store, StorePosition, prefix_end
 
 MakeStore = Callable[[], Store]
 
 
-@pytest.fixture(params=["memory", "rocks"])
+@pytest.fixture(params=["memory", "rocks", "guest"])
 def make_store(request: pytest.FixtureRequest, tmp_path: Path) -> MakeStore:
     """Opens the same store again and again."""
     if request.param == "memory":
         store = MemoryStore()
         return lambda: store
+    if request.param == "guest":
+        folders = StoreFolders(tmp_path, StateMemory(), [["a", "b", "c"]])
+        for name in "a", "c":
+            neighbor = folders.open_store(name, 0)
+            neighbor.write([(b"a", b"other"), (b"\xff", b"other")], StorePosition(1000))
+            request.addfinalizer(neighbor.close)
+        return lambda: folders.open_store("b", 0)
     return lambda: RocksStore(tmp_path / "store")
 
 
@@ -109,7 +118,8 @@ def test_a_process_killed_while_it_loads_leaves_the_position_that_belongs_to_the
     """Every write changes all rows and deletes one: what is there must be as of one write."""
     program = (
         "import sys; from pathlib import Path;"
-        "from flowlog.streams.state import rocks; rocks.LOADING_MEMTABLE_BYTES = 100_000;"
+        "from flowlog.streams.state import rocks, rocks_database;"
+        "rocks_database.LOADING_MEMTABLE_BYTES = 100_000;"
         "from flowlog.streams.state.store import StorePosition;"
         "s = rocks.RocksStore(Path(sys.argv[1])); s.begin_load();"
         "rows = lambda n: [(b'%d' % k, None if k == n % 1000 else b'%d' % n) for k in range(1000)];"

@@ -36,7 +36,7 @@ class DiskStore(MemoryStore):
     def end_load(self) -> None:
         self._undo.clear()
 
-    def flush(self) -> None:
+    def flush(self, *, waits: bool = True) -> None:
         self._undo.clear()
 
     def close(self) -> None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Final
 
 from msgspec import structs
@@ -21,7 +20,6 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed, TopicPart
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
 from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.indexing import attach_indexes
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store
@@ -364,15 +362,6 @@ class TaskSet:
                 self._restorer.cancel(restoring.job)
                 for store in restoring.start.stores.values():
                     store.close()
-
-
-def rocks_opener(state_dir: Path, app: str, memory: StateMemory) -> OpenStore:
-    """Opens stores under `state_dir/app/store/partition`."""
-
-    def open_store(name: str, partition: int) -> Store:
-        return RocksStore(state_dir / app / name / str(partition), memory)
-
-    return open_store
 
 
 def describe_job(job: RestoreJob) -> dict[str, Any]:

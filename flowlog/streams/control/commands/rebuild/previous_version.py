@@ -21,7 +21,7 @@ from flowlog.streams.control.logs.resync import ResyncLog, request_resyncs, unfi
 from flowlog.streams.control.resources.inventory import Inventory, state_folders, version_inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.positions import last_definition
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import Versions
