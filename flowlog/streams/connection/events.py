@@ -56,7 +56,7 @@ class ChangeEvents:
             topic = connection.topology.changelog_of(node)
             name = f"{crc32(f'{topic} {connection.identity(topic).topic_id}'.encode()):08x}"
             after = _resume_at(connection, topic, name, last_id) if last_id else None
-            if node.layout.log_form is not None or node.panes is not None:
+            if node.layout.log_form is not None or node.uses_panes:
                 after = (
                     None  # The rest of the changelog does not tell which of its rows have changed.
                 )

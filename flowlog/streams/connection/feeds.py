@@ -49,6 +49,8 @@ class Source(Protocol):
     """A reader that stays behind for longer may miss something."""
     is_made_by_worker: bool
     """Whether the topic is missing until the app's first worker has started."""
+    is_all_news: bool
+    """Set before `start` if the feed has waited for that worker."""
 
     def start(self, connection: Connection) -> Start:
         """Where to read from; may block."""
@@ -124,8 +126,9 @@ class Pipe:
                 self._connection.check_open()
                 if self._is_closed:
                     return
+            self._source.is_all_news = True
             start = self._source.start(self._connection)
-            self._follow("earliest" if start == "now" else start)  # All of it is news.
+            self._follow("earliest" if start == "now" else start)
         except Exception as error:
             self._fail(error)
 

@@ -35,7 +35,7 @@ class TopicRecords:
     """See `Source`."""
 
     behind_max_ms = inf
-    is_made_by_worker = False
+    is_made_by_worker = is_all_news = False
 
     def __init__(self, topic: Topic[Any, Any], start: Time, now_ms: int) -> None:
         """Raises ConfigError if `start` cannot be read."""
@@ -91,6 +91,7 @@ class TableChanges:
 
     behind_max_ms: float = STALE_AFTER_MS
     is_made_by_worker = True
+    is_all_news = False
 
     def __init__(
         self,
@@ -112,7 +113,8 @@ class TableChanges:
         stages = (one for part in connection.topology.sub_topologies for one in part.stages)
         self._delay_ms = max((one.delay_ms or 0 for one in stages if one.node is node), default=0)
         self._panes: dict[int, PaneRecords] | None = None
-        if (panes := node.panes) is not None:
+        # Another program's code may differ from the worker's in its indexes.
+        if (panes := node.panes) and (node.uses_panes if is_in_worker else node.can_use_panes):
             self._panes = defaultdict(lambda: PaneRecords(panes, self._delay_ms))
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
@@ -190,7 +192,8 @@ class TableChanges:
             return self._by_end(batch.records)
         found: list[ReceivedRecord] = []
         for one in batch.records:
-            is_later = one.offset >= self._ends[Partition(one.topic, one.partition)]
+            part = Partition(one.topic, one.partition)
+            is_later = one.offset >= self._ends[part] or (self.is_all_news and self._rows is None)
             if one.key == INPUTS_KEY:
                 found += self._merged(one.partition, one.offset) if is_later else ()
             elif one.key is not None:

@@ -33,6 +33,7 @@ from flowlog.streams.state.store import Store, prefix_end
 from .operator import Operator
 from .rows import LEFT, Joined, OnFailure, Row
 
+_WAITING_BYTES: Final = 400  # a record that waits, beside its value and its message's
 _RECORD: Final = struct.Struct(">cqQ")
 _VERSIONS: Final = struct.Struct(">cI")
 _TIME: Final = struct.Struct(">q")
@@ -139,6 +140,13 @@ class AsOfJoin(Operator):
     def flush(self) -> Flushed:
         """What changed since the last flush; results were emitted before."""
         return self._writes.flush()
+
+    def cached_count(self) -> int:
+        return self._cached_count
+
+    def pinned_bytes(self) -> int:
+        waiting = self._waiting
+        return len(waiting) and len(waiting) * (_WAITING_BYTES + 2 * len(waiting[0][3]))
 
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: empty the cache if it is too large."""

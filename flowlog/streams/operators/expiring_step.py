@@ -62,11 +62,16 @@ class ExpiringMaps(StateMaps):
                 self._unwritten_ms[row_key] = self._timestamp_ms
 
     def flush(self) -> Flushed:
-        for row_key in [*self._unwritten_ms, *self._aging.take_old(self.now_ms)]:
+        old = self._aging.take_old(self.now_ms, self.step_rows + len(self._writes))
+        for row_key in [*self._unwritten_ms, *old]:
             self._end_if_old(row_key)
         flushed = super().flush()
         self._aging.note(flushed)
+        self.is_expiring = self._aging.has_work_left
         return flushed
+
+    def pinned_bytes(self) -> int:
+        return self._aging.size_bytes
 
     def written(self, stream_time_ms: int) -> None:
         super().written(stream_time_ms)

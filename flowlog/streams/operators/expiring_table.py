@@ -4,13 +4,15 @@ Folds and joins treat an expired key as deleted at once; the next commit deletes
 and the changelog and emits a tombstone. So results do not depend on commit boundaries.
 
 To find expired keys, the whole store is scanned once per tenth of the `ttl`; keys that will expire
-before the next scan are remembered.
+before the next scan are remembered. Each commit scans and deletes a bounded number of keys, and
+more commits follow while some are left.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from flowlog.streams.records import UNSET
@@ -21,6 +23,8 @@ from .keyed_table import KeyedStates, KeyedTable
 from .rows import LEFT, Row
 
 SWEEPS_PER_TTL: Final = 10
+SCANNED_PER_EXPIRED: Final = 5
+_NOTE_BYTES: Final = 150
 LATE_SHARE: Final = 0.01
 """A row is late if it is behind stream time by more than this share of the `ttl`."""
 
@@ -43,25 +47,44 @@ class Aging:
     """Finds the keys of a store that may have expired."""
 
     def __init__(self, store: Store, ttl_ms: int) -> None:
+        self.has_work_left = False
+        """As of the last `take_old`."""
+        self._is_busy = False
+        """Whether it has yet to finish a scan, or to give the expired keys that it has found."""
         self._store = store
         self._ttl_ms = ttl_ms
         self._heap: list[tuple[int, bytes]] = []
         """All keys that were last changed before `_noted_ms`, and some changed since."""
         self._noted_ms = -1
+        self._next_key: bytes | None = None
+        """While a scan fills the heap, where it goes on."""
 
-    def take_old(self, now_ms: int) -> Iterator[bytes]:
-        """Every stored key that has expired, and some that have changed again."""
-        before_ms = now_ms - self._ttl_ms
-        if before_ms > self._noted_ms:
+    @property
+    def size_bytes(self) -> int:
+        return _NOTE_BYTES * len(self._heap)
+
+    def take_old(self, now_ms: int, limit: int) -> Iterator[bytes]:
+        """At most `limit` stored keys that have expired, or have changed again; the oldest first."""
+        before_ms, heap = now_ms - self._ttl_ms, self._heap
+        if before_ms > self._noted_ms and not self._is_busy:
             self._noted_ms = before_ms + self._ttl_ms // SWEEPS_PER_TTL
-            self._heap = [
-                (timestamp_ms, key)
-                for key, stored in self._store.scan(b"", None)
-                if (timestamp_ms := unpack_value(stored)[0]) < self._noted_ms
-            ]
-            heapq.heapify(self._heap)
-        while self._heap and self._heap[0][0] < before_ms:
-            yield heapq.heappop(self._heap)[1]
+            self._next_key = b""
+            heap.clear()
+        if self._next_key is not None:
+            self._scan_on(self._next_key, SCANNED_PER_EXPIRED * limit)
+        while limit and self._next_key is None and heap and heap[0][0] < before_ms:
+            limit -= 1
+            yield heapq.heappop(heap)[1]
+        self._is_busy = self._next_key is not None or bool(heap and heap[0][0] < before_ms)
+        self.has_work_left = self._is_busy or before_ms > self._noted_ms
+
+    def _scan_on(self, begin: bytes, limit: int) -> None:
+        count, key = 0, b""
+        for key, stored in islice(self._store.scan(begin, None), limit):
+            count += 1
+            if (timestamp_ms := unpack_value(stored)[0]) < self._noted_ms:
+                heapq.heappush(self._heap, (timestamp_ms, key))
+        self._next_key = key + b"\0" if count == limit else None
 
     def note(self, flushed: Flushed) -> None:
         """Remember the written keys that will expire before the next scan."""
@@ -99,11 +122,15 @@ class ExpiringStates(KeyedStates):
     def flush(self) -> Flushed:
         for entry in self._dirty:
             self._end_if_old(entry, self.now_ms)
-        for key in self._aging.take_old(self.now_ms):
+        for key in self._aging.take_old(self.now_ms, self.step_rows + len(self._dirty)):
             self._end_if_old(self._young.get(key) or self._load(key), self.now_ms)
         flushed = super().flush()
         self._aging.note(flushed)
+        self.is_expiring = self._aging.has_work_left
         return flushed
+
+    def pinned_bytes(self) -> int:
+        return self._aging.size_bytes
 
     def _end_if_old(self, entry: Entry, now_ms: int) -> None:
         if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms >= now_ms:

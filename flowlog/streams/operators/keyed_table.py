@@ -121,6 +121,11 @@ class KeyedStates(Table):
         if len(self._young) > self.cache_entries // 2:
             self._is_complete = self._is_complete and not self._old
             self._old, self._young = self._young, {}
+        if self.cached_count() > self.cache_entries and self._old and not self._dirty:
+            self._is_complete, self._old = False, {}
+
+    def cached_count(self) -> int:
+        return len(self._young) + len(self._old)
 
     def _read_ahead(self, rows: Iterable[Any]) -> None:
         """Read the keys of these rows from the store at once, unless they are cached."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, ClassVar
 
-from flowlog.streams.state.budget import row_bytes
+from flowlog.streams.state.budget import USUAL_ROW_BYTES, row_bytes
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
 from flowlog.streams.state.store import Change
 
@@ -28,6 +28,8 @@ class Operator:
 
     step_rows: ClassVar[int] = 20_000
     """How many results or expired rows it handles at once, if more fall due together."""
+    cache_scale: ClassVar[int] = 1
+    """How many times `ROWS_MAX` it may cache. Rows that are plain tuples cost the collector no time."""
 
     def __init__(self, cache_entries: int = CACHE_ENTRIES) -> None:
         self.cache_entries = cache_entries
@@ -110,13 +112,17 @@ class Operator:
         """Whether its store has rows of `LAYOUT_FORMAT`, once the last flush is written."""
         return False
 
-    def cached_count(self) -> int:
-        """How many rows it has in memory."""
+    def cached_count(self) -> int | None:
+        """How many rows it has in memory and could evict. With None, it gets a fixed share of the budget."""
+        return None
+
+    def pinned_bytes(self) -> int:
+        """An estimate of what else it has in memory between commits."""
         return 0
 
     def row_bytes(self, changes: Sequence[Change]) -> int:
         """Estimate the memory that one of these rows takes, given a flush's changes."""
-        return row_bytes(changes)
+        return row_bytes(changes) if changes else USUAL_ROW_BYTES
 
     def expired_count(self) -> int:
         """The part of `dirty_count` that is rows to delete, which take no new memory."""

@@ -107,6 +107,12 @@ class SourceTable(Table):
 
     def written(self, stream_time_ms: int) -> None:
         self._flushed = {}
+        if self.cached_count() > self.cache_entries:
+            self._decoded.clear()
+            self._looked_up.clear()
+
+    def cached_count(self) -> int:
+        return max(len(self._decoded), len(self._looked_up))
 
     def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:
         before = self._emitted(key) if self._keeps_old else None

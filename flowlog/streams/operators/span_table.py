@@ -44,6 +44,7 @@ from .fold import Fold
 from .rows import OnFailure
 from .windowed import Waiting, WindowedFold
 
+_SPAN_BYTES: Final = 500  # a listed window without its state
 IN_STORE: Final = Unset()
 """The state of a window that is not in the cache."""
 
@@ -240,6 +241,7 @@ class SpanTable(WindowedFold):
             span = closed.popleft()
             if not span.is_gone:
                 self._remove(span)
+        self._cached_count = self.cached_count()
         if self._cached_count > self.cache_entries:
             self._cached_count = len(self._dirty)
             for spans in self._spans.values():
@@ -247,6 +249,12 @@ class SpanTable(WindowedFold):
                     if not span.is_dirty:
                         span.value = IN_STORE
         self._expire(stream_time_ms)
+
+    def cached_count(self) -> int:
+        return min(self._cached_count, len(self._open) + len(self._closed))
+
+    def pinned_bytes(self) -> int:
+        return super().pinned_bytes() + _SPAN_BYTES * (len(self._open) + len(self._closed))
 
     def _flush_span(self, flushed: Flushed, span: Span) -> None:
         key = span_store_key(span.key, span.start_ms, span.end_ms)

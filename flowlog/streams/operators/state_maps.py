@@ -134,6 +134,9 @@ class StateMaps(Operator):
     def flush(self) -> Flushed:
         return self._writes.flush()
 
+    def cached_count(self) -> int:
+        return 0
+
     def written(self, stream_time_ms: int) -> None:
         if not self._writes:
             self._unwritten.clear()

@@ -18,7 +18,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
@@ -30,6 +30,8 @@ from .join_buffer import Buffered, JoinBuffer
 from .operator import Operator
 from .rows import LEFT, RIGHT, How, Joined, OnFailure, Row
 
+_WAITING_BYTES: Final = 250  # a row without a partner, in its queue and its set
+
 
 class StreamJoin(Operator):
     """One partition of a stream-stream join.
@@ -37,6 +39,8 @@ class StreamJoin(Operator):
     Buffered values are kept as bytes and decoded for each call of `join`, which may therefore
     change what it is given.
     """
+
+    cache_scale = 10
 
     def __init__(
         self,
@@ -219,6 +223,9 @@ class StreamJoin(Operator):
 
     def cached_count(self) -> int:
         return sum(map(len, self._buffers))
+
+    def pinned_bytes(self) -> int:
+        return _WAITING_BYTES * sum(map(len, self._queues))
 
     def row_bytes(self, changes: Sequence[Change]) -> int:
         return max(self._buffers, key=len).row_bytes

@@ -99,5 +99,8 @@ class TableJoin(Table):
         self._changed.clear()
         return flushed
 
+    def cached_count(self) -> int:
+        return len(self._results)
+
     def written(self, stream_time_ms: int) -> None:
         self._results.written(self.cache_entries)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import count, islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -17,6 +17,8 @@ from flowlog.streams.windows.keys import HIDDEN_END
 from .fold import Fold
 from .operator import Operator
 from .rows import OnFailure, Row
+
+_WAITING_BYTES: Final = 500  # a suppressed window, in `Waiting` and among the noted ones
 
 
 class WindowedFold(Operator):
@@ -55,6 +57,9 @@ class WindowedFold(Operator):
 
     def dirty_count(self) -> int:
         return len(self._dirty)
+
+    def pinned_bytes(self) -> int:
+        return _WAITING_BYTES * len(self._noted)
 
     # Folding
 

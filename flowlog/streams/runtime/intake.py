@@ -10,13 +10,14 @@ from typing import Final
 from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.progress.failover import Failover, LeaderView
-from flowlog.streams.progress.inputs import MANY_MESSAGES, scale_for
+from flowlog.streams.progress.inputs import MANY_MESSAGES, InputTopic, scale_for
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.progress.sizes import Sizes
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.state.budget import StateMemory
 
 from .links import Links
 
@@ -31,12 +32,17 @@ STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
 STOCK_S: Final = 3.0
 """It buffers at least this many seconds of work, because the client is slow to resume."""
+MESSAGE_BYTES: Final = 200
+"""What a buffered message takes beside its key, value and headers."""
+KEPT_BYTES: Final = 128 << 10
+"""The memory budget does not pause a partition that has less."""
 
 
 class Intake:
     """Stands between a worker's consumer and its tasks."""
 
-    def __init__(self, links: Links, tasks: TaskSet, polls: Polls) -> None:
+    def __init__(self, links: Links, tasks: TaskSet, polls: Polls, memory: StateMemory) -> None:
+        self._memory = memory
         self._reader = links.input
         self._guard = links.guard
         self._topics = links.topics
@@ -47,6 +53,8 @@ class Intake:
         self._full: set[TopicPart] = set()
         self._stocked: dict[TopicPart, int] = {}
         """Paused by `share_fetches`, with the number of messages that was enough."""
+        self._over_budget: dict[TopicPart, int] = {}
+        """Paused by `_keep_to_budget`, with the number of messages that was enough."""
         self._held_sizes: dict[TopicPart, Sizes] = {}
         """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
@@ -84,6 +92,8 @@ class Intake:
             if progress.is_loading and progress.loads_to_end:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
             self._maybe_pause(task, part, task.inputs[topic].ready_count / task.inputs[topic].scale)
+        if is_sample_due or any(self._is_large(part) for part in polled.batches):
+            self._keep_to_budget()
         for part, end_offset in polled.ends.items():
             if (task := self._task_of(part)) is None:
                 continue
@@ -98,6 +108,37 @@ class Intake:
                 self._sample_ends(task, now_s)
         if is_sample_due or (polled.batches and now_s >= self._next_ask_s):
             self._ask_leaders(now_s)
+
+    def _is_large(self, part: TopicPart) -> bool:
+        task = self._task_of(part)
+        return task is not None and _bytes_of(task.inputs[part[0]]) > KEPT_BYTES
+
+    def _keep_to_budget(self) -> None:
+        """Count the buffered input. If it is too much, pause the partitions that have more than their share.
+
+        Only messages that are ready count for that, so no task waits for a partition that is paused.
+        """
+        buffers = {
+            (topic.name, task.partition): topic
+            for task in self._tasks.running.values()
+            for topic in task.inputs.topics
+            if topic
+        }
+        for topic in buffers.values():
+            topic.rescale()
+        self._memory.input_bytes = sum(map(_bytes_of, buffers.values()))
+        if self._memory.input_bytes <= self._memory.input_max_bytes:
+            return
+        share_bytes = max(KEPT_BYTES, self._memory.input_max_bytes // len(buffers))
+        for part in sorted(buffers.keys() - self._over_budget.keys()):
+            topic = buffers[part]
+            enough = 2 + share_bytes * len(topic) // _bytes_of(topic)
+            if self._stock_of(part) >= enough:
+                if part not in self._paused:
+                    self._reader.pause([part])
+                self._over_budget[part] = enough
+                topic.progress.is_paused = True
+                topic.progress.note_more()  # The client reports the end again.
 
     def share_fetches(self, pace: Pace) -> None:
         """The worker is slower than its input: pause the partitions that have enough work.
@@ -136,6 +177,11 @@ class Intake:
             for part, enough in self._stocked.items()
             if is_busy and 2 * self._stock_of(part) >= enough
         }
+        self._over_budget = {
+            part: enough
+            for part, enough in self._over_budget.items()
+            if 2 * self._stock_of(part) >= enough
+        }
         for part in paused - self._paused:
             self._reader.resume([part])
 
@@ -144,6 +190,7 @@ class Intake:
         self._reader.resume(self._paused)
         self._full.clear()
         self._stocked.clear()
+        self._over_budget.clear()
         self._load_ends.clear()
         self._held_sizes.clear()
 
@@ -154,13 +201,14 @@ class Intake:
         self._full.difference_update(parts)
         for part in parts:
             self._stocked.pop(part, None)
+            self._over_budget.pop(part, None)
             self._held_sizes.pop(part, None)
             self._load_ends.pop(part, None)
         self._guard.forget(parts)
 
     @property
     def _paused(self) -> set[TopicPart]:
-        return self._full.union(self._stocked)
+        return self._full.union(self._stocked, self._over_budget)
 
     def _task_of(self, part: TopicPart) -> Task | None:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
@@ -274,3 +322,7 @@ class Intake:
         sizes = self._held_sizes.setdefault(part, Sizes())
         sizes.drop_before((task.progress.inputs[part[0]].received_offset,))
         return count / scale_for(sizes.total_bytes, count)
+
+
+def _bytes_of(topic: InputTopic) -> int:
+    return topic.sizes.total_bytes + MESSAGE_BYTES * len(topic)

@@ -193,7 +193,7 @@ class Session:
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
         polls = Polls(links.input.seen_ends, clock.monotonic_s())
-        intake = Intake(links, tasks, polls)
+        intake = Intake(links, tasks, polls, options.memory)
         steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
             tasks.waits_to_settle, steps.pace = False, OneByOne()

@@ -1,20 +1,25 @@
 """One limit for the memory of all tables in a process, and how it is shared out.
 
     half   RocksDB: rows that are not in a file yet, and blocks, indexes and filters of its files
-    half   rows as Python objects, the same for each store
+    half   Python objects: what steps must keep in memory, the input that waits, and caches in the rest
 
-Not counted: uncommitted changes and records in flight.
+A cache may take all that the others leave free. Once nothing is free, the largest caches give way.
+Not counted: uncommitted changes, the batch that is being processed, and global tables.
 """
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Hashable, Sequence
+from typing import Final, NamedTuple
 
+from flowlog.base.logs import RARELY
 from flowlog.errors import ConfigError
 
 from .store import Change
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
 
 DEFAULT_MEMORY: Final = "512MB"
 MEMORY_MIN_BYTES: Final = 16 << 20
@@ -28,10 +33,27 @@ _OBJECT_FACTOR: Final = 4  # a value as objects, beside its bytes in the store
 _SAMPLE: Final = 100
 _UNIT_BYTES: Final = {"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30}
 _SIZE: Final = re.compile(r"(\d+)\s*(kb|mb|gb)", re.IGNORECASE)
+_OVER_BUDGET: Final = (
+    "open sessions and waiting rows take about %d MB, most of them in %s, which is more than"
+    " --state-memory leaves for them. Raise it, or add workers"
+)
+
+
+class MemoryUse(NamedTuple):
+    """What one step of one task has in memory.
+
+    pinned_bytes: what it cannot read from its store when it needs it, such as the list of open sessions.
+    shrink: makes its task commit soon, after which it evicts rows.
+    """
+
+    step: str
+    cached_bytes: int
+    pinned_bytes: int
+    shrink: Callable[[], None]
 
 
 class StateMemory:
-    """The budget of one process."""
+    """The budget of one process. Only the task thread changes it."""
 
     def __init__(self, size: str = DEFAULT_MEMORY) -> None:
         """`size` as in "512MB" or "2GB".
@@ -46,14 +68,68 @@ class StateMemory:
         self.store_count = 1
         """How many stores share it; to be set before they are opened."""
         self._objects_bytes = total_bytes - self.rocks_bytes
+        self.input_max_bytes = self._objects_bytes // 2
+        self.input_bytes = 0
+        """The input that waits in the tasks."""
+        self._uses: dict[Hashable, MemoryUse] = {}
+        self._cached_bytes = self._pinned_bytes = 0
+        self._fair_bytes = self._reports_until_review = 0
 
     def open_files(self) -> int:
         """How many files one store may hold open."""
         return max(OPEN_FILES_MIN, OPEN_FILES // self.store_count)
 
     def rows(self, row_bytes: int) -> int:
-        """How many rows of this size in memory one store may keep as objects."""
+        """How many rows of this size in memory one store may keep if all get the same."""
         return min(ROWS_MAX, self._objects_bytes // self.store_count // row_bytes)
+
+    @property
+    def used_bytes(self) -> int:
+        """Of the half for objects, as estimated."""
+        return self._cached_bytes + self._pinned_bytes + self.input_bytes
+
+    def report(self, user: Hashable, use: MemoryUse) -> None:
+        """It replaces the user's last report."""
+        self.release(user)
+        self._uses[user] = use
+        self._cached_bytes += use.cached_bytes
+        self._pinned_bytes += use.pinned_bytes
+        self._reports_until_review -= 1
+
+    def release(self, user: Hashable) -> None:
+        if (use := self._uses.pop(user, None)) is not None:
+            self._cached_bytes -= use.cached_bytes
+            self._pinned_bytes -= use.pinned_bytes
+
+    def allowed_rows(self, user: Hashable, row_bytes: int, *, scale: int = 1) -> int:
+        """How many rows a user may cache, given its last report. `scale` multiplies `ROWS_MAX`."""
+        if self._reports_until_review <= 0:
+            self._review()
+        others_bytes = self._cached_bytes - self._uses[user].cached_bytes
+        allowed_bytes = max(self._fair_bytes, self._room_bytes() - others_bytes)
+        return min(scale * ROWS_MAX, allowed_bytes // row_bytes)
+
+    def _room_bytes(self) -> int:
+        """For all caches. Without any, each record would read the disk."""
+        left_bytes = self._objects_bytes - self._pinned_bytes - self.input_bytes
+        return max(self._objects_bytes // 8, left_bytes)
+
+    def _review(self) -> None:
+        """Find the size that every cache may reach, and have larger ones shrink if there is no room.
+
+        It sorts all users, so it runs only a few times while each of them reports once.
+        """
+        uses = sorted(self._uses.values(), key=lambda use: use.cached_bytes)
+        left_bytes = room_bytes = self._room_bytes()
+        while uses and uses[0].cached_bytes * (len(uses) + 1) <= left_bytes:
+            left_bytes -= uses.pop(0).cached_bytes
+        self._fair_bytes = left_bytes // (len(uses) + 1)
+        self._reports_until_review = len(self._uses) // 4
+        for use in uses if self._cached_bytes > room_bytes else ():
+            use.shrink()
+        if self._pinned_bytes > self._objects_bytes:
+            largest = max(self._uses.values(), key=lambda use: use.pinned_bytes)
+            log.warning(_OVER_BUDGET, self._pinned_bytes >> 20, largest.step, extra=RARELY)
 
 
 def row_bytes(changes: Sequence[Change]) -> int:

@@ -134,6 +134,11 @@ class StoreCache:
         """Called once the flushed changes are stored: evict the least recently used."""
         if len(self._young) > cache_entries // 2:
             self._old, self._young = self._young, {}
+        if len(self) > cache_entries:
+            self._old = {}
+
+    def __len__(self) -> int:
+        return len(self._young) + len(self._old)
 
 
 def leading_key(row_key: bytes) -> bytes:

@@ -99,7 +99,7 @@ class Pipeline:
         }
         self.operator_stages = list(self._operators)
         self.is_expiring = False
-        """Whether a step had rows left to delete or to convert at the last commit."""
+        """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
         self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.takes_columns = False
@@ -295,7 +295,7 @@ class Pipeline:
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             if not (self.is_migrating or self.is_converting):
-                stage.written(self._around.memory)
+                stage.written(self._around.memory, self._shrink)
         self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
@@ -303,6 +303,14 @@ class Pipeline:
             ids.committed()
         if self.writer.traces is not None:
             self.writer.traces.committed()
+
+    def _shrink(self) -> None:
+        self.is_expiring = True
+
+    def release_memory(self) -> None:
+        """The task has ended."""
+        for stage in self.operator_stages:
+            self._around.memory.release(stage.memory_user)
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""

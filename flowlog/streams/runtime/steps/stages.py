@@ -16,7 +16,7 @@ from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
-from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
+from flowlog.streams.state.budget import MemoryUse, StateMemory
 from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
@@ -84,7 +84,8 @@ class OperatorStage:
         self._context, self._old_records = context, old_records
         self._erased = Flushed()
         """The deletes of `erase` that the operator does not write itself."""
-        self._row_bytes = USUAL_ROW_BYTES
+        self._row_bytes = self.operator.row_bytes(())
+        self.memory_user = context.app, node.name, context.partition
         form = node.layout.log_form if isinstance(node, StoreNode) and not is_off else None
         self._log_form = form and form(context.stores[node.name])
 
@@ -272,13 +273,28 @@ class OperatorStage:
             self._then(flushed.updates)
         return flushed
 
-    def written(self, memory: StateMemory) -> None:
-        """The commit is done. The row cache is resized to fit the memory budget."""
+    def written(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
+        """The commit is done. The row cache is resized to fit the memory budget; see `MemoryUse`."""
         if self._erased.changes:
             self._erased = Flushed()
             self._build_on(self._context.stores, self.now_ms)
-        self.operator.cache_entries = memory.rows(self._row_bytes)
-        self.operator.written(self.now_ms)
+        operator, row_bytes = self.operator, self._row_bytes
+        if (count := operator.cached_count()) is None:
+            operator.cache_entries = memory.rows(row_bytes)
+        else:
+            self._report(memory, shrink)
+            scale = operator.cache_scale
+            operator.cache_entries = memory.allowed_rows(self.memory_user, row_bytes, scale=scale)
+        operator.written(self.now_ms)
+        if count is None or count > operator.cache_entries // 2:
+            self._report(memory, shrink)
+
+    def _report(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
+        """Tell the budget what its operator has in memory."""
+        if (count := self.operator.cached_count()) is None:
+            count, shrink = memory.rows(self._row_bytes) if self.node.has_store else 0, lambda: None
+        use = MemoryUse(self.node.name, count * self._row_bytes, self.operator.pinned_bytes(), shrink)
+        memory.report(self.memory_user, use)
 
     def _put_late_aside(self, side: int) -> None:
         late, partly_late = self.operator.late, self.operator.partly_late

@@ -284,6 +284,7 @@ class Task:
     def close(self) -> None:
         """Cancel its async calls, and close the stores."""
         self.calls.cancel()
+        self.pipeline.release_memory()
         for store in self.stores.values():
             store.close()
 

@@ -468,9 +468,14 @@ class StoreNode(OperatorNode, ABC):
         return None
 
     @property
-    def uses_panes(self) -> bool:
-        """Whether its operator can work on a store with panes."""
+    def can_use_panes(self) -> bool:
+        """Whether the merge of panes gives exactly the windows that its records give."""
         return False
+
+    @property
+    def uses_panes(self) -> bool:
+        """An index needs each open window as a row."""
+        return self.can_use_panes and not self.indexes
 
     def visible(
         self, store: StoreReader, from_key: bytes = b"", to_key: bytes | None = None
@@ -671,4 +676,4 @@ class ScheduleNode(SideStoreNode):
         )
 
     def build(self, context: StepContext) -> Schedule:
-        return Schedule(context.stores[self.name], self.layout.main.end)
+        return Schedule(context.stores[self.name], self.layout.main.end, context.cache_entries)

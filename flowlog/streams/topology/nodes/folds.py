@@ -354,13 +354,11 @@ class WindowedFoldNode(FoldNode):
         )
 
     @property
-    def uses_panes(self) -> bool:
-        """An index needs each open window as a row."""
+    def can_use_panes(self) -> bool:
         is_exact = self.is_count or (
             self.aggregation is not None and self.aggregation.merges_exactly
         )
-        takes_records = not (self.folds_rows or self.takes_windows)
-        return self.panes is not None and is_exact and takes_records and not self.indexes
+        return self.panes is not None and is_exact and not (self.folds_rows or self.takes_windows)
 
     def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
         if self.emits_on_close:

@@ -9,6 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.jobs.due_results import DueShare
+from flowlog.streams.runtime.jobs.layouts import OLD_LAYOUTS
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.small_steps import small_steps
@@ -186,6 +187,7 @@ def test_timers_fire_in_steps_and_before_the_records_that_wait(kind, kills, monk
 def interrupted(monkeypatch):
     """An app that was stopped while it closed windows."""
     small_steps(monkeypatch)
+    monkeypatch.setenv(OLD_LAYOUTS, "1")  # Its sessions would have a format of their own.
     app = closing_windows(LONG_KEPT)
     with closing(WorkerSimulation(app, 0, faults=Faults(slows_workers=False))) as simulation:
         for topic, row in window_input():

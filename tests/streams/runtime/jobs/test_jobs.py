@@ -28,6 +28,7 @@ from tests.streams.spending import PER_EURO, Cents, Euros, amount, to_cents
 
 KINDS = {
     "burst": "work that fell due together",
+    "layouts": "a change of layouts",
     "migration": "a migration",
     "derived": "a migration",  # A table that is backfilled from the rows of another.
     "erasure": "an erasure",
@@ -80,6 +81,10 @@ def shop(jobs, failing=(), *, is_new=True):
         checked.group_by(parity, name="by-parity").count(name="parities", backfill=True)
     if "index" in code:
         spent.index(amount)
+    if "layouts" in jobs:  # The new index cannot work on panes.
+        hops = checked.count(name="hops", window=fl.hopping("2s", every="250ms"), emit="close")
+        if is_new:
+            hops.index(int, name="by-count")
     if "burst" in jobs:
         clicks = app.topic("clicks", key=str, value=int, partitions=1)
         clicks.count(name="clicked", window=fl.tumbling("10s"), emit="close").to("clicked-out")
@@ -150,6 +155,12 @@ class Story:
         assert self.table("spent") == {key: kind(total) for key, total in sums.items()}
         assert self.table("daily") == counts
         assert self.rows("out").keys() == {key.encode() for key in counts}
+        if "layouts" in jobs:
+            rows = self.simulation.tables.scan(Query("hops"), ReadOptions())
+            found = sorted((row.key.decode(), row.start_ms, int(row.value)) for row in rows)
+            assert found == [
+                (x, ms, counts[x]) for x in sorted(counts) for ms in range(0, 1001, 250)
+            ]
         if "derived" in jobs:
             assert self.table("buyers") == {"all": len(counts)}
         if "backfill" in jobs:
@@ -223,6 +234,8 @@ def progress_of(task):
         one if one.topic in task.external_topics else one.end_offset == END_UNKNOWN
         for one in fields["backfills"]
     ]
+    if task.pipeline.is_converting:
+        fields["rows"] = list(task.stores["hops"].scan(b"", None))
     return repr((task.id, [task.next_offsets.get(one) for one in task.external_topics], fields))
 
 
