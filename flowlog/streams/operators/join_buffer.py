@@ -40,7 +40,8 @@ _PACKS: Final = b"\xff"
 _SLOT: Final = struct.Struct(">cBI")
 _LENGTH: Final = struct.Struct(">I")
 _PLACE: Final = struct.Struct(">BqQ")
-_FILTER_MASK: Final = (1 << 20) - 1
+_FILTER_BYTES_PER_ROW: Final = 16
+"""Of the rows that fit the memory, for the filter of the cold keys."""
 _ROW_BYTES: Final = 350  # a row's objects, and its places in lists and dictionaries
 _TIME, _SEQUENCE, _KEY, _VALUE = map(itemgetter, range(4))
 
@@ -130,7 +131,7 @@ class JoinBuffer:
 
     def _cold_rows(self, key: bytes, from_ms: int, to_ms: int) -> Iterator[Buffered]:
         """Some of them may be in memory too."""
-        if from_ms > self.cold_until_ms or not self._cold_keys[hash(key) & _FILTER_MASK]:
+        if from_ms > self.cold_until_ms or not self._cold_keys[hash(key) % len(self._cold_keys)]:
             return
         end_ms = int(min(to_ms, self.cold_until_ms)) + 1
         ranges = [(from_ms, end_ms)]
@@ -316,7 +317,7 @@ class JoinBuffer:
             if surplus <= 0 or not batch.is_stored or batch.slot is not None:
                 break
             for row in batch.rows:
-                self._note_cold(row)
+                self._note_cold(row, kept_rows)
             count, surplus = count + 1, surplus - len(batch.rows)
         self._forget_batches(count)
         if self.cold_until_ms > -inf:
@@ -324,10 +325,11 @@ class JoinBuffer:
 
     # Cold rows
 
-    def _note_cold(self, row: Buffered) -> None:
+    def _note_cold(self, row: Buffered, kept_rows: int) -> None:
         if not self._cold_keys:
-            self._cold_keys, self._next_sweep_ms = bytearray(_FILTER_MASK + 1), inf
-        place = hash(row[2]) & _FILTER_MASK
+            self._cold_keys = bytearray(1024 + _FILTER_BYTES_PER_ROW * kept_rows)
+            self._next_sweep_ms = inf
+        place = hash(row[2]) % len(self._cold_keys)
         self._cold_keys[place] = 1
         if self._sweep is not None:
             self._sweep.keys[place] = self._sweep.has_rows = True
@@ -340,7 +342,7 @@ class JoinBuffer:
         if self._sweep is None:
             if self._expired_before_ms < min(self._next_sweep_ms, self.cold_until_ms + 1):
                 return
-            self._sweep = _Sweep(bytearray(_FILTER_MASK + 1))
+            self._sweep = _Sweep(bytearray(len(self._cold_keys)))
             self._next_sweep_ms = self._expired_before_ms + self._keep_ms // SWEEPS + 1
         sweep = self._sweep
         row_keys = [key for key, _ in islice(self._store.scan(sweep.next_key, _PACKS), limit)]
@@ -350,7 +352,7 @@ class JoinBuffer:
                 continue
             key = leading_key(row_key)
             if timestamp_ms >= self._expired_before_ms:
-                sweep.keys[hash(key) & _FILTER_MASK] = sweep.has_rows = True
+                sweep.keys[hash(key) % len(sweep.keys)] = sweep.has_rows = True
             elif not self._is_hot(timestamp_ms, sequence, key):
                 self._deletes[row_key] = timestamp_ms
         if len(row_keys) == limit:
@@ -386,7 +388,7 @@ class JoinBuffer:
                 continue
             hot.append(row)
             while len(hot) > packed_count and (self._cold_keys or len(hot) > kept_rows):
-                self._note_cold(hot.pop())
+                self._note_cold(hot.pop(), kept_rows)
             yield row
         self._next_sweep_ms = -inf
         self._restore_batches(hot, slots)

@@ -7,9 +7,11 @@ as a start and an end each. Their states are in a bounded cache, and in the stor
 from __future__ import annotations
 
 import heapq
+from bisect import insort
 from collections import deque
 from collections.abc import Iterator
 from itertools import count
+from operator import attrgetter
 from typing import Any, Final
 
 from flowlog.streams.records import UNSET, Tombstone, Unset
@@ -44,6 +46,7 @@ from .fold import Fold
 from .rows import OnFailure
 from .windowed import Waiting, WindowedFold
 
+_START: Final = attrgetter("start_ms")
 _SPAN_BYTES: Final = 500  # a listed window without its state
 IN_STORE: Final = Unset()
 """The state of a window that is not in the cache."""
@@ -127,11 +130,7 @@ class SpanTable(WindowedFold):
 
     def _insert(self, span: Span) -> None:
         """List a new window."""
-        spans = self._spans.setdefault(span.key, [])
-        at = len(spans)
-        while at and spans[at - 1].start_ms > span.start_ms:
-            at -= 1
-        spans.insert(at, span)
+        insort(self._spans.setdefault(span.key, []), span, key=_START)
         heapq.heappush(self._open, (span.end_ms, next(self._number), span))
         self._cached_count += 1
 

@@ -20,6 +20,7 @@ from flowlog.streams.windows.panes import Panes
 from .custom_table import CustomTable
 from .fold import Fold
 from .hopping_table import HoppingRowsTable, HoppingTable
+from .merging_sliding_table import MergingSlidingTable
 from .pane_table import PaneTable
 from .rows import OnFailure
 from .session_table import SessionTable
@@ -54,15 +55,17 @@ def make_window_table(
     }
     if isinstance(window, SessionWindow):
         return SessionTable(store, serde, fold, window, **options)
+    is_shared = fold.merges_exactly and emit.when in (When.COMMIT, When.CLOSE)
     if isinstance(window, SlidingWindow):
-        return SlidingTable(store, serde, fold, window, **options)
+        return (MergingSlidingTable if is_shared else SlidingTable)(
+            store, serde, fold, window, **options
+        )
     if isinstance(window, CustomWindow):
         return CustomTable(store, serde, fold, window, **options)
     if isinstance(window, HoppingWindow) and (fold.folds_rows or takes_windows):
         return HoppingRowsTable(store, serde, fold, window, **options)
     if panes is not None:
         return PaneTable(store, serde, fold, window, panes=panes, **options)
-    is_shared = fold.merges_exactly and emit.when in (When.COMMIT, When.CLOSE)
     if isinstance(window, HoppingWindow) and is_shared:
         return HoppingTable(store, serde, fold, window, **options)
     return WindowTable(store, serde, fold, window, **options)

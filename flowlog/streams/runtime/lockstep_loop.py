@@ -107,4 +107,5 @@ class LockstepLoop(TaskLoop):
 
 
 def _has_work(task: Task) -> bool:
-    return task.is_dirty or (task.wall_timers.may_be_due and not task.shares.holds_input)
+    is_due = task.wall_timers.may_be_due or task.pipeline.is_expiring
+    return task.is_dirty or (is_due and not task.shares.holds_input)

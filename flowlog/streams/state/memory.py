@@ -15,6 +15,8 @@ class MemoryStore:
     def __init__(self) -> None:
         self.indexes: IndexKeeper | None = None
         self._values: dict[bytes, bytes] = {}
+        self._sorted: list[bytes] | None = None
+        """The keys, from the first scan after a change."""
         self._index_values: dict[bytes, bytes] = {}
         self._position = StorePosition()
         self._lock = threading.Lock()
@@ -26,9 +28,10 @@ class MemoryStore:
         return list(map(self.get, keys))
 
     def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        keys = sorted(self._values)
+        with self._lock:
+            keys = self._sorted = sorted(self._values) if self._sorted is None else self._sorted
         last = len(keys) if end is None else bisect_left(keys, end)
-        for key in keys[bisect_left(keys, begin) : last]:
+        for key in map(keys.__getitem__, range(bisect_left(keys, begin), last)):
             if (value := self._values.get(key)) is not None:
                 yield key, value
 
@@ -36,6 +39,7 @@ class MemoryStore:
         derived = list(self.indexes.changes_for(changes, position)) if self.indexes else []
         with self._lock:
             _apply(changes, self._values)
+            self._sorted = None if changes else self._sorted
             self._change_index(derived)
             self._position = position
 
@@ -67,6 +71,7 @@ class MemoryStore:
     def clear(self) -> None:
         with self._lock:
             self._values.clear()
+            self._sorted = None
             self._index_values.clear()
         if self.indexes:
             self.indexes.note_cleared()

@@ -285,8 +285,8 @@ def sliding(
     """Windows around the records, as Kafka Streams' SlidingWindows: `fl.sliding("10s")`.
 
     Two records of a key share a window if they are at most `size` apart. A record changes all of
-    the key's windows that it falls into: for keys with many records in that time, hopping windows
-    cost far less.
+    the key's windows that it falls into, and each commit writes them: for keys with many records in
+    that time, hopping windows cost far less.
 
     Raises:
         ConfigError: durations that cannot be read or do not fit together.

@@ -18,10 +18,13 @@ from tests.streams.operators.commits import commit, size
 KEYS = [b"a", b"b", b"c", b"d"]
 
 
-def test_entries_fall_due_by_time_and_then_by_key(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("cache_entries", [0, 2, 1_000])
+def test_entries_fall_due_by_time_and_then_by_key(
+    cache_entries: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "_STALE_ENTRIES", 0)
     rng, store = random.Random(1), MemoryStore()
-    schedule, model = Schedule(store), dict[bytes, tuple[int, bytes]]()
+    schedule, model = Schedule(store, None, cache_entries), dict[bytes, tuple[int, bytes]]()
     for step in range(1_000):
         key, at_ms = rng.choice(KEYS), rng.randrange(6)
         match rng.choice(["put", "put", "put", "remove", "pop", "pop some", "commit", "restart"]):
@@ -42,8 +45,12 @@ def test_entries_fall_due_by_time_and_then_by_key(monkeypatch: pytest.MonkeyPatc
                 commit(schedule, store)
                 assert size(store) == len(model)
                 assert len(schedule._heap) + len(schedule._unwritten) <= 2 * len(model)
-                schedule = Schedule(store) if action == "restart" else schedule
-        assert (schedule.get(key), schedule.is_holding()) == (model.get(key), bool(model))
+                assert schedule.cached_count() <= cache_entries
+                spilled = list(store.scan_index(b"t", b"u"))
+                assert len(spilled) == len(model) - schedule.cached_count()
+                schedule = Schedule(store, None, cache_entries) if action == "restart" else schedule
+        if cache_entries > len(KEYS) or step % 3 == 0:  # These bring spilled entries back.
+            assert (schedule.get(key), schedule.is_holding()) == (model.get(key), bool(model))
 
 
 @pytest.mark.parametrize(("timestamp_ms", "due_ms"), [(1, 110), (15, 115), (99, 120)])

@@ -293,7 +293,9 @@ class OperatorStage:
         """Tell the budget what its operator has in memory."""
         if (count := self.operator.cached_count()) is None:
             count, shrink = memory.rows(self._row_bytes) if self.node.has_store else 0, lambda: None
-        use = MemoryUse(self.node.name, count * self._row_bytes, self.operator.pinned_bytes(), shrink)
+        use = MemoryUse(
+            self.node.name, count * self._row_bytes, self.operator.pinned_bytes(), shrink
+        )
         memory.report(self.memory_user, use)
 
     def _put_late_aside(self, side: int) -> None:

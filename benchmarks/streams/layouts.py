@@ -1,0 +1,221 @@
+"""`python -m benchmarks.streams.layouts`: what an event costs when a key has ten times the rows or windows.
+
+It runs one operator on RocksDB, without a broker, and measures after the state has reached its size.
+"Live" commits after every 10 events, and "backlog" after every 5,000. The bytes are the keys and values in
+the changelog. With `--old`, the operators keep to the layouts of 0.2.0.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from itertools import count, islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+import flowlog as fl
+from flowlog.streams.operators.fold import Fold, Result
+from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.rows import LEFT, RIGHT, Row
+from flowlog.streams.operators.stream_join import StreamJoin
+from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.state.rocks import RocksStore
+from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.windows.emit import ON_CLOSE
+from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
+from flowlog.streams.windows.panes import Panes
+from flowlog.streams.windows.session_log import SessionLog
+
+START_MS: Final = 1_767_225_600_000
+BATCH_EVENTS: Final = 1_000
+LIVE_EVENTS: Final = 10
+BACKLOG_EVENTS: Final = 5_000
+"""Fewer than the smaller join keeps. Rows that expire before their commit are never written."""
+MEASURED_EVENTS: Final = {"live": 5_000, "backlog": 30_000}
+"""At least. It also measures for half of the warm-up, which takes in the periodic work."""
+
+
+@dataclass
+class Click:
+    ms: int
+
+
+READY: Final = fl.agg(n=fl.count(), total=fl.sum("ms"), most=fl.max("ms")).for_values(Click)
+
+
+@dataclass
+class Setup:
+    """`warm_count` events bring the state to its size. `live_events` come between two live commits."""
+
+    build: Callable[[Store], Operator]
+    key_count: int
+    step_ms: int
+    warm_count: int
+    live_events: int = LIVE_EVENTS
+    session_ms: int = 0
+
+
+class Cost(NamedTuple):
+    """For each event."""
+
+    cpu_us: float
+    size_bytes: float
+    records: float
+    deletes: float
+
+
+def join(cache_entries: int, scale: int) -> Setup:
+    """One key with 6,000 rows, or ten times as many. An event joins two of them."""
+    row_count, serde = 6_000 * scale, serde_for(Click)
+
+    def build(store: Store) -> Operator:
+        return StreamJoin(
+            store,
+            serde,
+            serde,
+            _first,
+            stream_time_ms=-1,
+            on_failure=_refuse,
+            before_ms=1,
+            after_ms=1,
+            grace_ms=row_count,
+            cache_entries=cache_entries,
+        )
+
+    return Setup(build, 1, 1, row_count)
+
+
+def hopping(scale: int) -> Setup:
+    """144 or 1,440 hops of a minute, and in each hop 100 events of 10 keys."""
+    window = HoppingWindow(144 * scale * 60_000, 60_000, 0, 10**10)
+    serde = READY.state_serde
+    panes = Panes(window, READY.init, READY.merge, serde.encode, serde.decode)
+    return Setup(partial(_table, window, panes), 10, 600, 144 * scale * 100)
+
+
+def sessions(scale: int) -> Setup:
+    """Sessions of 100 keys that have had 20 or 200 events each."""
+    window = SessionWindow(60_000)
+    return Setup(partial(_table, window, None), 100, 10, 2_000 * scale, session_ms=window.wait_ms)
+
+
+def sliding(scale: int) -> Setup:
+    """One key with 100 or 1,000 events a second, in windows of 2 seconds, and 10 live commits a second."""
+    return Setup(
+        partial(_table, SlidingWindow(2_000), None), 1, 10 // scale, 400 * scale, 10 * scale
+    )
+
+
+SETUPS: Final[dict[str, Callable[[int], Setup]]] = {
+    "stream join, in memory": partial(join, 200_000),
+    "stream join, on disk": partial(join, 1_000),
+    "hopping windows": hopping,
+    "sessions": sessions,
+    "sliding windows": sliding,
+}
+
+
+class Run:
+    """Feeds an operator, and commits as a task does."""
+
+    def __init__(self, setup: Setup, store: Store, *, is_old: bool) -> None:
+        self._store, self._operator = store, setup.build(store)
+        self._operator.may_use_new_layout = not is_old
+        self._form = SessionLog(setup.session_ms, store) if setup.session_ms else None
+        self._events: Iterator[Row] = (
+            (b"key-%d" % (n % setup.key_count), Click(n % 700), ms, None, ms)
+            for n, ms in enumerate(count(START_MS, setup.step_ms))
+        )
+
+    def commit(self, event_count: int) -> Cost:
+        """The sums for one commit."""
+        events, operator = list(islice(self._events, event_count)), self._operator
+        started_s, now_ms = time.process_time(), events[-1][4]
+        for at in range(0, event_count, BATCH_EVENTS):
+            rows = events[at : at + BATCH_EVENTS]
+            if isinstance(operator, StreamJoin):
+                operator.process(rows[::2], LEFT)
+                operator.process(rows[1::2], RIGHT)
+            else:
+                operator.process(rows)
+            operator.advance(rows[-1][4])
+            while operator.due is not None:
+                operator.take_due(BATCH_EVENTS)
+        flushed = operator.flush()
+        if self._form is not None:
+            self._form.write(flushed, now_ms, is_allowed=operator.may_use_new_layout, step_rows=1)
+        self._store.write(flushed.changes, StorePosition(0, now_ms))
+        operator.written(now_ms)
+        cpu_us, log = (time.process_time() - started_s) * 1e6, flushed.changelog
+        size_bytes = sum(len(key or b"") + len(value or b"") for key, value, _ in log)
+        return Cost(cpu_us, size_bytes, len(log), sum(value is None for _, value, _ in log))
+
+
+def measure(setup: Setup, arrival: str, *, is_old: bool = False, commit_count: int = 0) -> Cost:
+    event_count = setup.live_events if arrival == "live" else BACKLOG_EVENTS
+    with TemporaryDirectory() as folder, closing(RocksStore(Path(folder))) as store:
+        run = Run(setup, store, is_old=is_old)
+        for _ in range(10):
+            run.commit(setup.warm_count // 10)
+        gc.collect()
+        total = max(MEASURED_EVENTS[arrival], setup.warm_count // 2)
+        costs = [run.commit(event_count) for _ in range(commit_count or total // event_count)]
+    return Cost(*(sum(column) / len(costs) / event_count for column in zip(*costs, strict=True)))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--old", action="store_true")
+    parser.add_argument("--only", default="", help="the start of a row's name")
+    parser.add_argument("--commits", type=int, default=0, help="measure only so many")
+    options = parser.parse_args()
+    print(
+        "| for each event | CPU | ratio | bytes | ratio | records | deletes |\n" + "|---" * 7 + "|"
+    )
+    for name, setup in SETUPS.items():
+        for arrival in MEASURED_EVENTS if name.startswith(options.only) else ():
+            one, ten = (
+                measure(setup(scale), arrival, is_old=options.old, commit_count=options.commits)
+                for scale in (1, 10)
+            )
+            print(
+                f"| {name}, {arrival} | {one.cpu_us:.1f}, {ten.cpu_us:.1f} µs"
+                f" | {ten.cpu_us / one.cpu_us:.2f} | {one.size_bytes:.3g}, {ten.size_bytes:.3g}"
+                f" | {ten.size_bytes / one.size_bytes:.2f} | {ten.records:.2g} | {ten.deletes:.2g} |"
+            )
+
+
+def _table(window: WindowKind, panes: Panes | None, store: Store) -> Operator:
+    result = Result(READY.result, READY.result_serde.encode)
+    fold = Fold(
+        "totals", READY.update, READY.init, merge=READY.merge, merges_exactly=True, result=result
+    )
+    return make_window_table(
+        store,
+        READY.state_serde,
+        fold,
+        window,
+        emit=ON_CLOSE,
+        stream_time_ms=-1,
+        on_failure=_refuse,
+        panes=panes,
+    )
+
+
+def _first(left: Click, _right: Click) -> Click:
+    return left
+
+
+def _refuse(error: Exception, _row: Row) -> None:
+    raise error
+
+
+if __name__ == "__main__":
+    main()
