@@ -44,7 +44,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 KEY_COUNT: Final = 2_000
 BURST_EVENTS: Final = 50_000
-SETTLE_S: Final = 4.0
+SETTLE_S: Final = 13.0
 """After the last event, a worker needs this long to become idle."""
 _DEADLINE_S: Final = 180.0
 _HEAD: Final = (

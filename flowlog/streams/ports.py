@@ -160,6 +160,8 @@ class GroupInput(Protocol):
     is_incremental: bool
     """Whether a rebalance moves only some partitions instead of revoking all of them."""
     assignor: str
+    next_member_id: str = ""
+    """The id that it will join with, if that is known and only some partitions will move."""
 
     @property
     def last_error_s(self) -> float:
@@ -170,6 +172,9 @@ class GroupInput(Protocol):
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
         """Return up to about `limit` messages, waiting only for the first."""
+
+    def gather(self, wait_s: float, *, limit: int) -> Polled:
+        """Like `poll`, but return what there is after the whole wait. That costs one fetch."""
 
     def keep_alive(self) -> None:
         """Restart the poll interval without taking part in a rebalance."""

@@ -29,6 +29,7 @@ from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.warm_up import WARM_UP_RECORDS
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
@@ -128,6 +129,7 @@ class WorkerSimulation:
         self._next_fault: tuple[Point, Fault | None] | None = None
         self._fetch_limit = self.random.choice((2, 10, 1_000))
         self._keeps_standbys = self._chance(0.25)
+        self._warm_up_records = 0 if seed % 2 else WARM_UP_RECORDS
         self._planned: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
         self.tables = _AnyWorkersTables(self)
@@ -345,6 +347,8 @@ class WorkerSimulation:
             return "a worker is starting"
         if not all(session.has_joined for session in sessions):
             return "a worker waits for a snapshot"
+        if any(one.warm_up and one.warm_up.is_copying for one in sessions):
+            return "a worker copies tables before it joins"
         if any(worker.machine.silent_since_s < inf for worker in self._workers()):
             return "a worker is frozen"
         is_stable = all(self.cluster.group(one.topology.app).is_stable for one in sessions)
@@ -442,6 +446,7 @@ class WorkerSimulation:
             self.cluster,
             slot.disk,
             standbys=self._keeps_standbys,
+            warm_up_records=self._warm_up_records,
             runs_connectors=self._runs_connectors,
         )
         worker.machine.at = lambda point: self._at(slot, worker, point)

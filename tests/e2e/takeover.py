@@ -1,10 +1,10 @@
 """How long nobody works on the partitions of a killed worker, while others keep copies of its tables.
 
-`python -m tests.e2e.takeover [--keys 500000] [--kafka-script PATH] [--no-standbys] [--stop]`
+`python -m tests.e2e.takeover [--keys 500000] [--kafka-script PATH] [--no-standbys] [--stop] [--join]`
 
 Each partition gets a record every 20 ms. What is shown is the longest time without a result: while
 nothing happens, for the partitions of the worker that goes, and for those of the others, whose work
-should go on. Then a worker joins.
+should go on. Then a worker joins. With `--join`, one worker has all keys, and a new one joins it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -73,7 +74,9 @@ def tasks_of(worker: WorkerProcess) -> dict[int, int]:
     }
 
 
-def fill_table(bootstrap: str, workers: Sequence[WorkerProcess], keys: int) -> None:
+def fill_table(
+    bootstrap: str, workers: Sequence[WorkerProcess], keys: int, *, standbys: bool = True
+) -> None:
     """Send a record for each key, and wait until it is counted and copied."""
     producer = Producer({"bootstrap.servers": bootstrap, "partitioner": "murmur2_random"})
     for number in range(keys):
@@ -84,10 +87,12 @@ def fill_table(bootstrap: str, workers: Sequence[WorkerProcess], keys: int) -> N
 
     def is_copied() -> bool:
         copies = [(worker.ask("/v1/tasks") or {}).get("standbys") for worker in workers]
-        return (
-            sum(sum(tasks_of(worker).values()) for worker in workers) >= keys
-            and sum(copy["partitions"] for copy in copies if copy) == PARTITIONS
-            and all(copy is not None and copy["lag"] == 0 for copy in copies)
+        return (sum(sum(tasks_of(worker).values()) for worker in workers) >= keys) and (
+            not standbys
+            or (
+                sum(copy["partitions"] for copy in copies if copy) == PARTITIONS
+                and all(copy is not None and copy["lag"] == 0 for copy in copies)
+            )
         )
 
     wait_until(is_copied, what="copied", deadline_s=LOADED_WITHIN_S)
@@ -144,6 +149,7 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=500_000)
     parser.add_argument("--standbys", action=argparse.BooleanOptionalAction, default=True)
     parser.add_argument("--stop", action="store_true", help="with SIGTERM, and not kill -9")
+    parser.add_argument("--join", action="store_true", help="only that, on an empty disk")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--kafka-script", type=Path, help="on an Apache Kafka instead")
     parser.add_argument("--kafka-port", type=int, default=19092)
@@ -154,12 +160,35 @@ def main() -> None:
             broker = ApacheKafka(options.kafka_script, options.kafka_port)
         broker.start()
         stack.callback(broker.stop)
+        count, standbys = (1, False) if options.join else (3, options.standbys)
         workers = start_workers(
-            stack, broker.bootstrap, Path(folder), count=3, standbys=options.standbys
+            stack, broker.bootstrap, Path(folder), count=count, standbys=standbys
         )
-        fill_table(broker.bootstrap, workers, options.keys)
+        fill_table(broker.bootstrap, workers, options.keys, standbys=standbys)
+        if options.join:
+            new = WorkerProcess(APP, broker.bootstrap, Path(folder), "new", {})
+            stack.callback(new.close)
+            _measure_join(broker.bootstrap, workers[0], new)
+            return
         for _ in range(options.rounds):
             _measure(broker.bootstrap, workers, stops=options.stop)
+
+
+def _measure_join(bootstrap: str, old: WorkerProcess, new: WorkerProcess) -> None:
+    with watched_partitions(bootstrap) as came:
+        wait_until(lambda: len(came) == PARTITIONS, what="watched")
+        started_s, shared_s, answered = time.monotonic(), inf, defaultdict(list)
+        new.start()
+        while time.monotonic() < min(shared_s + WATCHED_S / 4, started_s + LOADED_WITHIN_S):
+            for number in range(4 * PARTITIONS):  # These keys are in all partitions.
+                if old.ask(f"/v1/tables/seen/key-{number:060d}"):
+                    answered[number].append(time.monotonic())
+            if len(tasks_of(new)) == PARTITIONS // 2:
+                shared_s = min(shared_s, time.monotonic())
+            time.sleep(0.1)
+        print(f"the new worker has its tasks after {shared_s - started_s:.1f} s")
+        print(f"results pause for {max(longest_gaps(came, started_s).values()):.2f} s, ", end="")
+        print(f"queries for {max(longest_gaps(answered, started_s).values()):.2f} s")
 
 
 def _measure(bootstrap: str, workers: list[WorkerProcess], *, stops: bool) -> None:

@@ -24,6 +24,8 @@ from .fetching import BEGINNING, END, LINGER_MS, Fetching, Jump, Limits
 __all__ = ["BEGINNING", "END", "Batch", "Fetched", "Fetcher", "Jump"]
 
 WAIT_MS: Final = 100
+LONG_WAIT_MS: Final = 300
+"""A fetch waits as long as its poll does, up to this."""
 RUN_MIN: Final = 250
 """A poll takes at least so many messages from a partition: short runs cost the caller more."""
 
@@ -71,6 +73,7 @@ class Fetcher:
         room_bytes -= min(room_bytes // 2, 2**20)  # A response has more than its records.
         limits = Limits(
             wait_ms=settings.number("fetch.wait.max.ms", WAIT_MS),
+            long_wait_ms=settings.number("fetch.wait.max.ms", LONG_WAIT_MS),
             response_bytes=min(settings.number("fetch.max.bytes", 8 * 2**20), room_bytes),
             partition_bytes=settings.number("max.partition.fetch.bytes", 2**20),
             buffer_bytes=1024 * settings.number("queued.max.messages.kbytes", 16 * 1024),
@@ -154,6 +157,17 @@ class Fetcher:
         """
         return self._poll(timeout_s, partial(self._take_messages, limit))
 
+    def poll_once(self, timeout_s: float, *, limit: int) -> Fetched[Any]:
+        """Like `poll`, with what the leaders have now. It leaves no request for later records."""
+        fetching, deadline_s = self._fetching, time.monotonic() + timeout_s
+        is_woken = self.brokers.pump(0)
+        fetching.receive()
+        fetching.send(may_wait=False)
+        while fetching.expects_response and not is_woken and time.monotonic() < deadline_s:
+            is_woken = self.brokers.pump(deadline_s - time.monotonic())
+            fetching.receive()
+        return self._collect(partial(self._take_messages, limit))[0]
+
     def poll_batches(self, timeout_s: float, *, limit_bytes: int = 4 * 2**20) -> Fetched[Batch]:
         """Like `poll`, for whole batches of about `limit_bytes` uncompressed. It needs no codec."""
         return self._poll(timeout_s, partial(self._take_batches, limit_bytes))
@@ -171,7 +185,8 @@ class Fetcher:
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
         """The high watermarks as of each partition's last fetch, for those that had one."""
-        return {c.part: c.high_watermark for c in self._assigned(parts) if c.high_watermark >= 0}
+        cursors = map(self._cursors.get, parts)
+        return {one.part: one.high_watermark for one in cursors if one and one.high_watermark >= 0}
 
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         """A monotonic time at which the leader had no records beyond `seen_end`, or -inf."""
@@ -200,26 +215,34 @@ class Fetcher:
         self, timeout_s: float, take: Callable[[list[Cursor], Fetched[T]], None]
     ) -> Fetched[T]:
         fetching = self._fetching
-        fetched: Fetched[T] = Fetched()
         deadline_s, wait_s = time.monotonic() + timeout_s, 0.0
+        fetching.poll_ms = int(timeout_s * 1000)
         while True:
             is_woken = self.brokers.pump(wait_s)
             fetching.receive()
-            active = [cursor for cursor in self._cursors.values() if not cursor.is_paused]
-            self._raise_error(active)
-            if ready := [cursor for cursor in active if cursor.has_records]:
-                take(ready, fetched)
-            for cursor in active:
-                if (end := cursor.take_end()) is not None:
-                    fetched.ends[cursor.part] = end
-            fetched.jumps, fetching.jumps = fetching.jumps, []
-            fetched.errors, fetching.errors = fetching.errors, []
+            fetched, may_have_more = self._collect(take)
             next_s, now_s = fetching.send(), time.monotonic()
             has_news = fetched.records or fetched.ends or fetched.jumps or fetched.errors
             if has_news or is_woken or now_s >= deadline_s:
                 return fetched
-            is_due = ready or fetching.jumps or fetching.errors or any(c.error for c in active)
+            is_due = may_have_more or fetching.jumps or fetching.errors
+            is_due = is_due or any(c.error and not c.is_paused for c in self._cursors.values())
             wait_s = 0.0 if is_due else min(next_s, deadline_s) - now_s
+
+    def _collect(self, take: Callable[[list[Cursor], Fetched[T]], None]) -> tuple[Fetched[T], bool]:
+        """What there is to report, and whether any partition had records."""
+        fetching = self._fetching
+        fetched: Fetched[T] = Fetched()
+        active = [cursor for cursor in self._cursors.values() if not cursor.is_paused]
+        self._raise_error(active)
+        if ready := [cursor for cursor in active if cursor.has_records]:
+            take(ready, fetched)
+        for cursor in active:
+            if (end := cursor.take_end()) is not None:
+                fetched.ends[cursor.part] = end
+        fetched.jumps, fetching.jumps = fetching.jumps, []
+        fetched.errors, fetching.errors = fetching.errors, []
+        return fetched, bool(ready)
 
     def _raise_error(self, cursors: list[Cursor]) -> None:
         for cursor in cursors:

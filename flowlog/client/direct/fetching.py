@@ -84,6 +84,7 @@ class Limits:
     share, so twice that, and one oversized batch for each, bounds the memory."""
 
     wait_ms: int
+    long_wait_ms: int
     response_bytes: int
     partition_bytes: int
     buffer_bytes: int
@@ -114,6 +115,8 @@ class Fetching:
         self.jumps: list[Jump] = []
         self.errors: list[ClientError] = []
         """Those that may pass. The owner empties both lists."""
+        self.poll_ms = 0
+        """How long the owner's current poll may wait."""
         self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset
         self._requests: dict[tuple[int, str], _Request] = {}
         self._committed_only = committed_only
@@ -132,12 +135,18 @@ class Fetching:
             self._metadata_count = self._brokers.metadata_count
             self._follow_metadata(now_s)
 
-    def send(self) -> float:
+    @property
+    def expects_response(self) -> bool:
+        """Whether a request is under way that waits for no new records."""
+        return any(request.wait_ms == 0 for request in self._requests.values())
+
+    def send(self, *, may_wait: bool = True) -> float:
         """Send the requests that are due; return when to call it again at the latest."""
         now_s, next_s = time.monotonic(), inf
         share = max(SHARE_MIN_BYTES, self._limits.buffer_bytes // max(1, len(self._cursors)))
         share = min(share, self._limits.partition_bytes)
         by_node: dict[int, list[Cursor]] = {}
+        expected_s = now_s + self._parked_ms / 1000
         for cursor in self._cursors.values():
             if cursor.is_paused or cursor.error or cursor.buffered_bytes >= share:
                 cursor.expected_s = inf
@@ -145,7 +154,7 @@ class Fetching:
             if cursor.replica is not None and now_s >= cursor.expected_s + OVERDUE_S:
                 self._leave_follower(cursor, now_s)
             if cursor.request is None:
-                cursor.expected_s = min(cursor.expected_s, now_s + self._limits.wait_ms / 1000)
+                cursor.expected_s = min(cursor.expected_s, expected_s)
                 if now_s < cursor.retry_s:
                     next_s = min(next_s, cursor.retry_s)
                 elif (node_id := self._leader_of(cursor, now_s)) is not None:
@@ -155,10 +164,14 @@ class Fetching:
                 self._next_refresh_s = now_s + OVERDUE_S
                 self._brokers.refresh()
         for node_id, cursors in by_node.items():
-            self._send_to(node_id, cursors, share)
+            self._send_to(node_id, cursors, share, may_wait=may_wait)
         if any(request.pending.is_done for request in self._requests.values()):
             return now_s
         return min(next_s, now_s + OVERDUE_S)
+
+    @property
+    def _parked_ms(self) -> int:
+        return max(self._limits.wait_ms, min(self.poll_ms, self._limits.long_wait_ms))
 
     def hurry(self, cursor: Cursor) -> None:
         """Have a partition's next response come without waiting for records."""
@@ -209,19 +222,19 @@ class Fetching:
 
     # Requests
 
-    def _send_to(self, node_id: int, cursors: list[Cursor], share: int) -> None:
+    def _send_to(self, node_id: int, cursors: list[Cursor], share: int, *, may_wait: bool) -> None:
         quick = self._requests.get((node_id, QUICK))
         is_lingering = quick is not None and quick.wait_ms > 0  # Wait for it, and park them all.
-        caught_up = [cursor for cursor in cursors if cursor.is_caught_up]
+        caught_up = [cursor for cursor in cursors if cursor.is_caught_up] if may_wait else []
         if caught_up and not is_lingering and (node_id, PARKED) not in self._requests:
-            self._fetch(node_id, PARKED, caught_up, self._limits.wait_ms, share)
+            self._fetch(node_id, PARKED, caught_up, self._parked_ms, share)
             cursors = [cursor for cursor in cursors if not cursor.is_caught_up]
         if quick is not None or not cursors:
             return
         if unplaced := [cursor for cursor in cursors if cursor.fetch_offset < 0]:
             self._list_offsets(node_id, unplaced)
         else:
-            is_idle = all(cursor.is_caught_up for cursor in cursors)
+            is_idle = may_wait and all(cursor.is_caught_up for cursor in cursors)
             wait_ms = min(LINGER_MS, self._limits.wait_ms) if is_idle else 0
             self._fetch(node_id, QUICK, cursors, wait_ms, share)
 

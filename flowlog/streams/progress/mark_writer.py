@@ -8,6 +8,7 @@ from math import inf
 from typing import Any, Protocol
 
 from .input_progress import AllInputs
+from .joint_marks import JointMarks, Report
 from .marks import AT_END, BEHIND, HOLDING, IDLE, NEAR_END, pack_mark, signature
 from .plan import Plan, Saved, WrittenTopic
 from .stream_time import StreamTime
@@ -70,6 +71,8 @@ class MarkWriter:
         """Whether a step has yet to emit results that the task's time has made due."""
         self.progress_topics = tuple(one.name for one in plan.writes if one.reports_progress)
         """The topics whose marks also say how far the task has read its input."""
+        self.understated: set[str] = set()
+        """The topics whose last mark was a joint one that said less than the task could."""
         self._plan, self._upstream, self._inputs, self._outbox = plan, upstream, inputs, outbox
         self._wakes_readers = any(written.wakes_readers for written in plan.writes)
         self._now_s: float | None = None
@@ -164,8 +167,10 @@ class MarkWriter:
         """Whether its marks would now say `BEHIND`."""
         return not (self.is_idle or self.is_waking or self._keeps_up or self._is_at_end)
 
-    def write(self, stream_time_ms: int, is_holding: Callable[[Any], bool]) -> None:
-        """Add the marks that have changed to the outbox.
+    def write(
+        self, stream_time_ms: int, is_holding: Callable[[Any], bool], joint: JointMarks | None
+    ) -> None:
+        """Add the marks that have changed to the joint ones, or else to the outbox.
 
         `is_holding`: whether a step holds results back until time advances.
         """
@@ -202,12 +207,21 @@ class MarkWriter:
                     -1,
                     BEHIND,
                 )  # Readers keep the time that they have.
-            if self._marked.get(topic) != (time_ms, state, batch_count):
-                self._marked[topic] = time_ms, state, batch_count
-                mark = pack_mark(written.number, time_ms, state)
-                for partition in range(self._plan.partition_counts[topic]):
-                    self._outbox.add_to(topic, partition, [(None, mark, max(0, processed_ms))])
+            marked = time_ms, state, batch_count
+            if self._marked.get(topic) != marked or topic in self.understated:
+                self._marked[topic] = marked
+                self.understated.discard(topic)
+                report = Report(processed_ms, time_ms, written.number, self.understated.add)
+                if joint is None or state == HOLDING or written.is_in_loop:
+                    self._write_alone(topic, state, report)
+                else:
+                    joint.add(topic, state, report)
         self.is_waking = False
+
+    def _write_alone(self, topic: str, state: int, report: Report) -> None:
+        row = None, pack_mark(report.number, report.time_ms, state), max(0, report.processed_ms)
+        for partition in range(self._plan.partition_counts[topic]):
+            self._outbox.add_to(topic, partition, [row])
 
     def _busy_state(self) -> int:
         """How far the task is from the end of its input."""

@@ -7,6 +7,12 @@ A mark is a record without a key, which each writer sends to every partition bet
 The format counts from `UNNUMBERED`. The mark's timestamp is the time up to which the writer has
 processed its input.
 
+A *joint mark* is that of the slowest of several writers in the same state. A header names them all:
+
+    the stream time of the fastest, int64 | a bit for each writer, from the last byte's lowest
+
+A release that ignores the header waits for the others, so it never gets ahead of them.
+
 Where readers sort the records, a signature after each value names the writer. A header would work
 too, but costs more than all the other handling of the record.
 
@@ -16,7 +22,9 @@ too, but costs more than all the other handling of the record.
 from __future__ import annotations
 
 import struct
-from typing import Any, Final
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
 from flowlog.streams.formats import UNNUMBERED, check_format
 from flowlog.streams.records import Headers
@@ -43,6 +51,8 @@ HEADER: Final = "flowlog.time"
 """Set on a record that is later than a downstream window's grace: the writing task's stream time.
 This makes lateness independent of other tasks' progress."""
 
+JOINT_HEADER: Final = "flowlog.writers"
+
 _MARK: Final = struct.Struct(">IqB")
 _SIGNATURE: Final = struct.Struct(">4sH")
 _MAGIC: Final = b"\0flw"
@@ -56,6 +66,44 @@ def read_mark(mark: bytes) -> tuple[int, int, int]:
     if newer := mark[12] >> 4:
         check_format(UNNUMBERED + newer, "a mark in a repartition topic")
     return _MARK.unpack(mark)
+
+
+class Mark(NamedTuple):
+    """writers: a bit for each. time_ms, latest_ms: the least and the greatest of their times."""
+
+    writers: int
+    time_ms: int
+    latest_ms: int
+    state: int
+
+
+def mark_in(message: Any) -> Mark:
+    """What a message without a key says. Raises NewerFormatError."""
+    headers = message.headers()
+    is_joint = headers and headers[0][0] == JOINT_HEADER
+    return _decode(message.value(), headers[0][1] if is_joint else b"")
+
+
+@lru_cache(maxsize=256)  # Each of a worker's readers gets the same bytes.
+def _decode(value: bytes, joint: bytes) -> Mark:
+    number, time_ms, state = read_mark(value)
+    if not joint:
+        return Mark(1 << number, time_ms, time_ms, state)
+    return Mark(int.from_bytes(joint[_TIME.size :]), time_ms, _TIME.unpack_from(joint)[0], state)
+
+
+def joint_headers(writers: int, latest_ms: int) -> Headers:
+    """For a joint mark."""
+    bits = writers.to_bytes((writers.bit_length() + 7) // 8)
+    return [(JOINT_HEADER, _TIME.pack(latest_ms) + bits)]
+
+
+def numbers_in(writers: int) -> Iterator[int]:
+    """The writers whose bits are set, in order."""
+    while writers:
+        lowest = writers & -writers
+        yield lowest.bit_length() - 1
+        writers ^= lowest
 
 
 def is_idle_mark(message: Any) -> bool:

@@ -12,6 +12,7 @@ import struct
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from math import ceil
+from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.records.native import codec
@@ -123,7 +124,7 @@ class MergedInput(InputTopic):
         if len(rows) > old_count:
             self.sizes.add_sorted(rows, old_count, messages)
             rows.merge()
-            last_offset = max((row[1] for row in last.values()), default=-1)
+            last_offset = max(map(itemgetter(1), last.values()), default=-1)
             self.order.note_buffered(last_offset=last_offset, latest_ms=int(self._rows[-1][0]))
 
     def _sort_time(self, message: Any, time_ms: int) -> float:
@@ -131,10 +132,12 @@ class MergedInput(InputTopic):
         return time_ms
 
     def _note_mark(self, message: Any) -> Any:
-        """Apply a mark, and return a time that sorts it after its writer's records."""
-        writer, time_ms = self.order.note_mark(message)
-        last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
-        return max(time_ms, last[0] if last else -1)
+        """Apply a mark, and return a time that sorts it after its writers' records."""
+        writers, _, time_ms, _ = self.order.note_mark(message)
+        for writer, row in self._last.items():
+            if row[0] > time_ms and (writers >> writer & 1 or writer == UNKNOWN_WRITER):
+                time_ms = row[0]  # A sole writer does not sign.
+        return time_ms
 
     def _has(self, row: Row) -> bool:
         at = self._rows.count_before(*row[:2])
@@ -179,7 +182,7 @@ class MergedInput(InputTopic):
     @property
     def is_backlog(self) -> bool:
         received = self.order.received
-        return not received.where(lambda row: row.until_ms == EVERYTHING or row.is_stalled)
+        return not received.members(lambda row: row.until_ms == EVERYTHING or row.is_stalled)
 
     @property
     def undelayed_count(self) -> int:

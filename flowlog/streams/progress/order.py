@@ -8,11 +8,11 @@ different moments; see `ReorderDelay`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
 from math import inf
 from typing import Any
 
 from .input_progress import InputProgress
+from .marks import Mark
 from .timing import TIMING
 from .writers import Writers
 
@@ -27,11 +27,11 @@ class ReorderDelay:
     their time, but only for `near_end_s`.
     """
 
-    def __init__(self, writers: Writers, busy: Iterable[int] = (), extra_hops: int = 0) -> None:
+    def __init__(self, writers: Writers, busy: int = 0, extra_hops: int = 0) -> None:
         """Start with nothing buffered.
 
         Args:
-            busy: the writers that were, as of the task's last commit. They may be moving too.
+            busy: a bit for each writer that was, as of the task's last commit. They may be moving too.
             extra_hops: other records reach the task through so many more repartition topics.
         """
         self.old_ms = -1
@@ -44,8 +44,7 @@ class ReorderDelay:
         """The clock and the latest buffered time, at the ticks of the last `near_end_s`."""
         self._waiting: deque[tuple[int, int]] = deque()
         """At each tick: the offset of the last record, and the latest buffered time."""
-        for number in busy:
-            writers.rows[number].mark_offset = -1
+        writers.expect_marks(busy)
 
     @property
     def until_ms(self) -> int:
@@ -80,7 +79,7 @@ class TopicOrder:
     def __init__(self, processed: Writers) -> None:
         """Start from the marks that the task has processed."""
         self.processed = processed
-        self.received = Writers(len(processed.rows), processed.absent)
+        self.received = Writers(processed.count, processed.absent)
         self.delay: ReorderDelay | None = None
         self.has_overflowed = False
         """Set by a buffer that was too full to hold messages for slow writers."""
@@ -93,8 +92,8 @@ class TopicOrder:
         self.received.catch_up_to(self.processed.unread_end)
         self._last_offset = self._latest_ms = -1
 
-    def note_mark(self, mark: Any) -> tuple[int, int]:
-        """A mark has arrived; return its writer and its stream time."""
+    def note_mark(self, mark: Any) -> Mark:
+        """A mark has arrived; return what it says."""
         old_ms = -1 if self.delay is None else self.delay.old_ms
         return self.received.note(mark, now_s=self._tick_s, old_ms=old_ms)
 

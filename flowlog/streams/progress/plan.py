@@ -51,6 +51,7 @@ class WrittenTopic:
     is_awaited: a downstream step depends on time, and must wait for what they hold.
     wakes_readers: they must hear that the task has input again before it processes any.
     loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
+    is_in_loop: readers expect a new mark of a writer that is behind them, so they need its exact time.
     """
 
     name: str
@@ -63,6 +64,7 @@ class WrittenTopic:
     reports_progress: bool
     wakes_readers: bool
     loop_inputs: Collection[str]
+    is_in_loop: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,8 +15,9 @@ from typing import Any, Final, Protocol
 
 from .idleness import Idleness
 from .inputs import Inputs
+from .joint_marks import JointMarks
 from .mark_writer import MarkWriter, Outbox
-from .marks import read_mark, time_in
+from .marks import mark_in, time_in
 from .plan import Plan, Saved, TaskName
 from .polls import Polls, Recency
 from .timing import TIMING
@@ -299,6 +300,7 @@ class TaskProgress:
         """The part of `check` that advances stream time, and times out silent writers."""
         self._note_processed()
         self.marks.note_time(now_s)
+        self.needs_commit |= bool(self.marks.understated)
         for topic, one in self.inputs.items():
             if one.lag_s > TIMING.patience_s and one.received_offset <= one.end_offset:
                 self.alerts.append(Alert(_LONG_TRANSACTION, (one.lag_s, self._transaction(topic))))
@@ -356,7 +358,7 @@ class TaskProgress:
         plan, new = self._plan, self.inputs[topic].only_new(messages)
         if topic not in plan.reads or topic in plan.tables or plan.reads[topic].is_in_loop:
             return ()
-        times = [read_mark(one.value())[1] for one in new if one.key() is None]
+        times = [mark_in(one).latest_ms for one in new if one.key() is None]
         before_ms, self._marked_ms = self._marked_ms, max([self._marked_ms, *times])
         moves_time = len(times) < len(new) or self._marked_ms > before_ms
         # The records of these streams may need newer rows of the task's tables.
@@ -426,7 +428,7 @@ class TaskProgress:
             self._next_mark_count = record_count + readers * RECORDS_PER_MARK
             self.write_marks()
 
-    def write_marks(self) -> None:
+    def write_marks(self, joint: JointMarks | None = None) -> None:
         """After the task's last results for a commit."""
         if not self.defers_marks:
-            self.marks.write(self._steps.stream_time_ms, self._steps.is_holding)
+            self.marks.write(self._steps.stream_time_ms, self._steps.is_holding, joint)

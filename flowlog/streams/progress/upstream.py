@@ -8,7 +8,7 @@ from math import inf
 from typing import Any, Final
 
 from .input_progress import AllInputs
-from .marks import EVERYTHING, is_idle_mark, read_mark
+from .marks import EVERYTHING, is_idle_mark, mark_in, numbers_in
 from .order import ReorderDelay, TopicOrder
 from .plan import Plan, Saved, TaskName
 from .stream_time import StreamTime
@@ -60,8 +60,8 @@ class Upstream:
     def _order(self, topic: str) -> TopicOrder:
         order = TopicOrder(self.writers[topic])
         if (extra_hops := self._plan.reads[topic].extra_hops) is not None:
-            busy = order.processed.where(lambda row: row.activity is Activity.BUSY)
-            order.delay = ReorderDelay(order.received, busy if self.time else (), extra_hops)
+            busy = order.processed.members(lambda row: row.activity is Activity.BUSY)
+            order.delay = ReorderDelay(order.received, busy if self.time else 0, extra_hops)
         return order
 
     # What follows
@@ -119,8 +119,8 @@ class Upstream:
     def writers_ahead(self, topic: str) -> set[TaskName]:
         """The writers of a sorted topic that can wait for slower ones."""
         read, received = self._plan.reads[topic], self.orders[topic].received
-        pairs = zip(read.writers, received.rows, strict=False) if read.has_equal_writers else ()
-        return {task for task, row in pairs if row.until_ms > received.until_ms}
+        ahead = received.where(lambda row: row.until_ms > received.until_ms)
+        return {task for task in self._tasks(topic, ahead) if task and read.has_equal_writers}
 
     def wait_of_records(self, *, is_held: bool) -> Wait | None:
         """The writers that buffered records wait for; see `TopicOrder.awaited`."""
@@ -134,11 +134,11 @@ class Upstream:
         if self.time is None or not self._plan.needs_time or self.time.lag_ms <= 0:
             return None
         for topic, writers in self.writers.items():
-            for number, row in enumerate(writers.rows):
+            for row in sorted(writers.rows, key=lambda row: row.members & -row.members):
                 if row.time_ms <= self.time.now_ms and row.activity is not Activity.IDLE:
                     is_busy = row.activity is Activity.BUSY
                     reason = Reason.WRITER if is_busy else Reason.HOLDING_WRITER
-                    return self._wait(reason, topic, [number])
+                    return self._wait(reason, topic, [next(numbers_in(row.members))])
         return None
 
     def _wait(self, reason: Reason, topic: str, numbers: Iterable[int]) -> Wait:
@@ -155,7 +155,7 @@ class Upstream:
         writers, loops = self.writers[topic], self._plan.loops_fed.get(topic)
         # A table's time would never be reached, so the woken writers might never report again.
         if self.time is not None and loops and topic not in self._plan.tables:
-            _, time_ms, _ = read_mark(mark.value())
+            time_ms = mark_in(mark).latest_ms
             if time_ms > max(self.time.now_ms, writers.latest_ms):
                 for loop in loops:
                     self.writers[loop].wake(time_ms)
@@ -165,10 +165,10 @@ class Upstream:
     def doubt(self, behind: Collection[TaskName], end_offsets: Mapping[str, int]) -> None:
         """Distrust the marks below `end_offsets` from the `behind` tasks."""
         for topic, read in self._plan.reads.items():
-            for number in (n for n, task in enumerate(read.writers) if task in behind):
-                self.writers[topic].doubt(number, end_offsets.get(topic, 0))
-                if topic in self.orders:
-                    self.orders[topic].received.doubt(number, end_offsets.get(topic, 0))
+            members = sum(1 << number for number, task in enumerate(read.writers) if task in behind)
+            self.writers[topic].doubt(members, end_offsets.get(topic, 0))
+            if topic in self.orders:
+                self.orders[topic].received.doubt(members, end_offsets.get(topic, 0))
 
     def catch_up_to(self, topic: str, end_offset: int) -> None:
         """See `Writers.catch_up_to`."""

@@ -7,7 +7,7 @@ then writes the stores. So the stores never hold more than the cluster has commi
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -23,16 +23,18 @@ from flowlog.streams.ports import (
     GiveUp,
     MetadataTooLargeError,
 )
+from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
-from flowlog.streams.stored.positions import encode_position
+from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.topology import TaskId
 
 from .commit_check import CommitCheck, commits_ahead
 from .intake import Intake
 from .links import Links
+from .mark_readers import MarkReaders
 from .step_runner import StepRunner
 from .watchdog import BatchEndedError
 
@@ -56,6 +58,7 @@ class Committer:
         """Called when the group has accepted offsets, so the tasks were this worker's at that time."""
         self.last_commit_s = -inf
         self.has_new_tasks = False
+        self.mark_readers = MarkReaders(links)
         self._links = links
         self._tasks = tasks
         self._intake = intake
@@ -114,15 +117,19 @@ class Committer:
             links.topics.check_before_commit()
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
-        tasks = [task for task in tasks if self._flush(task, started_s, task.id in released, end_s)]
+        marks = JointMarks()
+        joint = marks if self.mark_readers.take_joint_marks else None
+        tasks = [t for t in tasks if self._flush(t, joint, started_s, t.id in released, end_s)]
         if not tasks:
             return True
         links.guard.check_commit()
         for task in tasks:  # All steps have run, so no transaction waits for them.
             self._steps.send(task)
+        self._steps.send_marks(marks)
         if has_read and links.output.transactional_id:  # The producer gets ready meanwhile.
             links.topics.check_before_commit()
-        offsets = [one for task in tasks for one in self._offsets(task, task.id in released)]
+        positions = {task: self._position(task, task.id in released) for task in tasks}
+        offsets = self._offsets(positions)
         try:
             is_committed = links.output.commit(offsets, links.input, give_up)
         except MetadataTooLargeError:
@@ -131,8 +138,8 @@ class Committer:
             log.warning("%s: stopped without the last commit: no response", links.app)
             self.drop_work()
             return False
-        for task in tasks:
-            task.written()
+        for task, position in positions.items():
+            task.written(position)
             if task.id not in released:
                 task.progress.start_marks()
         self.last_commit_s = links.clock.monotonic_s()
@@ -194,30 +201,44 @@ class Committer:
             self._links.matches.refresh()
         self._links.matches.check_commit()
 
-    def _flush(self, task: Task, started_s: float, is_released: bool, end_s: float) -> bool:
+    def _flush(
+        self,
+        task: Task,
+        joint: JointMarks | None,
+        started_s: float,
+        is_released: bool,
+        end_s: float,
+    ) -> bool:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
         if not task.pipeline.is_flushing:
             task.progress.note_commit(self._polls, started_s)
         task.pipeline.set_releases_updates(self._links.guard.releases_updates)
         while True:
             with self._steps.calling(task):
-                task.calls.owes_commit = not task.flush()
+                task.calls.owes_commit = not task.flush(joint)
             if not (task.calls.owes_commit and is_released and self._steps.wait(end_s)):
                 return not task.calls.owes_commit
 
-    def _offsets(self, task: Task, is_released: bool) -> list[Committed]:
+    def _position(self, task: Task, is_released: bool) -> TaskPosition:
         links = self._links
         producer = "" if is_released else links.output.transactional_id
         member = "" if is_released else links.input.member_id()
-        position = task.position(owner=self.address, producer=producer, member=member)
-        position = replace(
-            position, definition=links.topics.definition_id, migrations=links.topics.migrations_id
-        )
-        offsets = []
-        for topic, offset in task.next_offsets.items():
-            topic_id = links.topics.ids.get(topic, "")
-            own = replace(position, topic_id=topic_id, offset=offset, at_ms=links.clock.now_ms())
-            offsets.append(Committed(topic, task.partition, offset, encode_position(own)))
+        return task.position(owner=self.address, producer=producer, member=member)
+
+    def _offsets(self, positions: Mapping[Task, TaskPosition]) -> list[Committed]:
+        topics, now_ms, offsets = self._links.topics, self._links.clock.now_ms(), []
+        definition, migrations = topics.definition_id, topics.migrations_id
+        for task, position in positions.items():
+            for topic, offset in task.next_offsets.items():
+                own = replace(
+                    position,
+                    definition=definition,
+                    migrations=migrations,
+                    topic_id=topics.ids.get(topic, ""),
+                    offset=offset,
+                    at_ms=now_ms,
+                )
+                offsets.append(Committed(topic, task.partition, offset, encode_position(own)))
         return offsets
 
     def _flush_stores(self) -> None:

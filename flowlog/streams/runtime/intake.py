@@ -52,7 +52,7 @@ class Intake:
         self._load_ends: dict[TopicPart, int] = {}
         self._failovers: dict[TopicPart, Failover] = {}
         """They outlast their tasks, which a failed broker often makes start again."""
-        self._next_sample_s = self._next_ask_s = 0.0
+        self._next_sample_s = self._next_ask_s = self._next_check_s = 0.0
         self._role = links.guard.role
         """As of the last samples: another role has other limits."""
 
@@ -62,7 +62,8 @@ class Intake:
             if task := self._task_of(part):
                 task.progress.inputs[part[0]].is_paused = False
         is_sample_due = now_s >= self._next_sample_s
-        if is_sample_due:
+        if now_s >= self._next_check_s:
+            self._next_check_s = now_s + TIMING.check_s
             self._check_leaders(now_s)
         has_new_limits = self._admit_more_for(polled)
         fetched = polled.batches
@@ -84,10 +85,13 @@ class Intake:
             if progress.is_loading and progress.loads_to_end:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
             self._maybe_pause(task, part, task.inputs[topic].ready_count / task.inputs[topic].scale)
+        sampled: set[Task] = set()
         for part, end_offset in polled.ends.items():
             if (task := self._task_of(part)) is None:
                 continue
-            self._sample_ends(task, now_s)
+            if task not in sampled:
+                sampled.add(task)
+                self._sample_ends(task, now_s)
             task.note_end(part[0], end_offset)
             if self._guard.will_admit_more(part):
                 task.progress.inputs[part[0]].note_more()
@@ -95,7 +99,8 @@ class Intake:
         if is_sample_due or has_new_limits or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
             for task in self._tasks.running.values():
-                self._sample_ends(task, now_s)
+                if task not in sampled:
+                    self._sample_ends(task, now_s)
         if is_sample_due or (polled.batches and now_s >= self._next_ask_s):
             self._ask_leaders(now_s)
 
@@ -188,7 +193,7 @@ class Intake:
     def _check_leaders(self, now_s: float) -> None:
         """Tell the tasks which partitions the client cannot fetch, and whose leader has failed."""
         tasks = self._tasks.running.values()
-        owners = {(topic, task.partition): task for task in tasks for topic in task.topics}
+        owners = {part: task for task in tasks for part in task.parts}
         fetched = owners.keys() - self._paused
         cut_off = self._reader.find_cut_off(fetched, now_s)
         for part, task in owners.items():
@@ -217,12 +222,12 @@ class Intake:
         repartition topics: those have marks.
         """
         fetched_s, inputs = self._polls.fetched_s(task.id), task.progress.inputs
-        parts = [(topic, task.partition) for topic in task.topics]
-        # The guard may pause a partition for a whole rebuild, and its task must still finish.
-        parts = [p for p in parts if inputs[p[0]].is_fetched or self._guard.held_count(p)]
-        for part, end in self._reader.seen_ends(parts).items():
-            limit = self._guard.limit(part) if part[0] in task.external_topics else 0
+        for part, end in self._reader.seen_ends(task.parts).items():
             is_held = self._guard.held_count(part) > 0  # Then it has all below the limit.
+            # The guard may pause a partition for a whole rebuild, and its task must still finish.
+            if not (is_held or inputs[part[0]].is_fetched):
+                continue
+            limit = self._guard.limit(part) if part[0] in task.external_topics else 0
             confirmed_s = inf if is_held else self._reader.confirmed_s(part, end)
             task.progress.sample(
                 part[0], end, now_s, fetched_s=fetched_s, confirmed_s=confirmed_s, limit=limit

@@ -69,6 +69,12 @@ class LockstepLoop(TaskLoop):
         self._paused_at = self._clock.monotonic_s() + PAUSE_S, self._clock.now_ms()
         return PAUSE_S
 
+    def _gather_s(self) -> None:
+        return None
+
+    def _check_readers(self) -> None:
+        """Each task sends its own marks, so that one step shows all that time makes due."""
+
     def _poll_wait_s(self) -> float:
         return 0.0
 

@@ -26,6 +26,8 @@ def unready_reason(session: Session) -> str | None:
         return reason
     if not session.has_joined:
         return "the sources of tables are taking their snapshots"
+    if session.warm_up is not None and session.warm_up.is_copying:
+        return "it copies the tables of the tasks that it will get"
     if not session.links.input.is_assigned and not _is_spare(session):
         return "no partitions yet"
     if tasks.has_incomplete:

@@ -27,6 +27,7 @@ from flowlog.streams.runtime.jobs.job import JobTools
 from flowlog.streams.runtime.jobs.scheduler import JobTable, Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
+from flowlog.streams.runtime.restoring.next_tasks import NextTasks
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.results.counters import Counters
@@ -48,6 +49,7 @@ from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
 from .version_guard import VersionGuard
+from .warm_up import WARM_UP_RECORDS, WarmUp
 from .watchdog import Watchdog
 
 COMMIT_INTERVAL_MS: Final = 100
@@ -70,6 +72,7 @@ class SessionOptions:
     is_lockstep: bool = False
     open_calls: Callable[[Clock], CallPool] = CallPool
     connectors: Connectors | None = None
+    warm_up_records: int = WARM_UP_RECORDS
     jobs: JobTable = field(default_factory=lambda: JOBS)
 
 
@@ -98,8 +101,11 @@ class Session:
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
             self.has_joined = self._snapshots is None or not self._snapshots.are_missing
+            self.warm_up: WarmUp | None = None
             if self.has_joined:
-                self.links.input.subscribe(self.membership)
+                join = partial(self.links.input.subscribe, self.membership)
+                least = options.warm_up_records
+                self.warm_up = WarmUp(self.links, self._next_tasks, self.standbys, join, least)
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Self:
@@ -114,7 +120,7 @@ class Session:
         with self._stack:
             if error is not None:
                 self.committer.drop_work()
-            if isinstance(error, CommitsLostError) and self.standbys is not None:
+            if isinstance(error, CommitsLostError):
                 self.standbys.close(clears=True)
 
     @property
@@ -134,6 +140,8 @@ class Session:
         if self._connectors is not None and self.links.guard.role.is_live:
             self._connectors.follow(self._transport, self.links.app, self.committer.address)
             self._connectors.set_hurry(is_handing_over=bool(self.links.guard.drain_request))
+        if self.warm_up is not None:
+            self.warm_up.step()
         if self.has_joined or self._snapshots is None:
             try:
                 self.loop.step()
@@ -188,7 +196,7 @@ class Session:
         stack.callback(tasks.drop)
         runner.share_of = partial(share_of, topology, links.topics.counts, tasks.running)
         links.guard.running_parts = tasks.running_parts
-        self.standbys = self._start_standbys(stack, transport) if options.keeps_standbys else None
+        self.standbys = self._start_standbys(stack, transport, options.keeps_standbys)
         stack.callback(links.input.close)  # First: that may still revoke partitions.
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
@@ -221,19 +229,22 @@ class Session:
             commit_interval_s=options.commit_interval_ms / 1000,
         )
 
-    def _start_standbys(self, stack: ExitStack, transport: Transport) -> Standbys:
+    def _start_standbys(self, stack: ExitStack, transport: Transport, inherits: bool) -> Standbys:
+        links = self.links
+        self._next_tasks = NextTasks(self.topology, links.topics.counts, links.input.assignor)
         standbys = Standbys(
             transport,
             self.links.admin,
             self.topology,
             self.tasks.open_store,
-            partition_counts=self.links.topics.counts,
-            assignor=self.links.input.assignor,
+            next_tasks=self._next_tasks if inherits else None,
             member_id=self.links.input.member_id,
             is_running=self.tasks.has,
         )
         self.tasks.take_copy = standbys.take
-        stack.enter_context(closing(standbys)).start()
+        stack.enter_context(closing(standbys))
+        if inherits:
+            standbys.start()
         return standbys
 
 

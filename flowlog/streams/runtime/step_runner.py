@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
+from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
@@ -35,10 +36,13 @@ class StepRunner:
     def __init__(self, links: Links, watchdog: Watchdog, pool: CallPool) -> None:
         self.pace = Pace()
         self.watchdog = watchdog
+        self.busy_s = 0.0
+        """The time that all batches have taken."""
         self._pool = pool
         self._clock = links.clock
         self._input = links.input
         self._output = links.output
+        self._partition_counts = links.topics.counts
         self._outlet = links.guard.wrap_sender(links.output, links.topics)
         self._calm_s = CALM_S
         self._sends_early_s = -inf
@@ -62,6 +66,7 @@ class StepRunner:
             count = task.process(limit)
         if count:
             now_s = self._clock.monotonic_s()
+            self.busy_s += now_s - started_s
             self.pace.note(task.id, count, now_s - started_s, takes_frames=takes_frames)
             if task.calls.is_waiting:
                 self._waits[task.id] = count, now_s
@@ -75,7 +80,9 @@ class StepRunner:
         self._pool.check()
         for task in tasks:
             calls = task.calls
-            if not calls.is_waiting or task.pipeline.is_flushing or not calls.may_go_on:
+            if not (calls.stages and calls.is_waiting):
+                continue
+            if task.pipeline.is_flushing or not calls.may_go_on:
                 continue
             with self.calling(task):
                 task.pipeline.process_stages()
@@ -151,3 +158,10 @@ class StepRunner:
     def send(self, task: Task) -> None:
         """Send all of a task's results."""
         task.outputs.drain(self._outlet)
+
+    def send_marks(self, marks: JointMarks) -> None:
+        """After the results of all their writers."""
+        for topic, row in marks.rows():
+            for partition in range(self._partition_counts[topic]):
+                for error, _ in self._output.send(topic, [row], partition):
+                    raise error

@@ -8,6 +8,7 @@ from typing import Final
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.ports import BATCH_RECORDS, Polled
+from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
@@ -30,6 +31,12 @@ TURNOVER_ROWS: Final = 10_000
 for `TURNOVER_COMMIT_S` once so many rows have expired, or for `DIRTY_KEYS_MAX` rows that have not."""
 DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
+QUIET_POLL_S: Final = 0.3
+"""Once no partition counts as busy. A pass visits all tasks, and a message ends the wait at once."""
+EARLY_SHARE: Final = 0.08
+"""A gathered commit begins this share of the interval early, to make up for its fetch and its work."""
+TRICKLE_SHARE: Final = 0.3
+"""Input is gathered while the batches between two commits take less than this share of the interval."""
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
 COLUMN_POLL_RECORDS: Final = 16_000  # see MOST_IN_COLUMNS
@@ -64,7 +71,8 @@ class TaskLoop:
         self._timekeeper = timekeeper
         self._committer = committer
         self._scheduler = scheduler
-        self._commit_interval_s = commit_interval_s
+        self._commit_interval_s = self._interval_s = commit_interval_s
+        """As it is set, and as it is now."""
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         stages = (one for part in links.topics.topology.sub_topologies for one in part.stages)
         wanted = [stage.node.poll_records for stage in stages]
@@ -76,6 +84,14 @@ class TaskLoop:
         ]
         self._poll_records = max([JOIN_POLL_RECORDS if has_joins else POLL_RECORDS, *wanted])
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
+        self._gather_max_s = TIMING.arrival_s / 2 if has_joins else IDLE_POLL_S
+        """A join compares its topics' ends over time, so it looks more often."""
+        if self._answers or not links.output.transactional_id:
+            self._gather_max_s = 0.0  # Callers wait, or results are visible before their commit.
+        self._follows_clock = any(node.uses_wall_clock for _, node in topology.stores())
+        self._last_input_s = links.clock.monotonic_s()
+        self._is_trickle = self._is_gathering = False
+        self._committed_busy_s = 0.0
         self._next_turn: Task | None = None
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
@@ -113,11 +129,20 @@ class TaskLoop:
             waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
         if waiting >= BATCH_RECORDS:
             self._intake.share_fetches(self._steps.pace)
-        polled = links.input.poll(0.0 if waiting else self._poll_wait_s(), limit=self._poll_records)
+        gather_s = self._gather_s()
+        self._is_gathering = gather_s is not None
+        if gather_s is not None:
+            polled = links.input.gather(gather_s, limit=self._poll_records)
+        else:
+            wait_s = 0.0 if waiting else self._poll_wait_s()
+            polled = links.input.poll(wait_s, limit=self._poll_records)
         count = waiting + sum(map(len, polled.batches.values()))
         is_behind = count >= BATCH_RECORDS or self._intake.has_stock
         self._timekeeper.polls.note_poll(self._clock.monotonic_s(), is_behind=is_behind)
         self._restorer.has_busy_tasks = is_behind
+        self._is_trickle &= not is_behind
+        if count:
+            self._last_input_s = self._clock.monotonic_s()
         return polled, is_behind
 
     def _take(self, polled: Polled) -> None:
@@ -126,12 +151,27 @@ class TaskLoop:
         self._committer.maybe_announce()
         self._intake.deliver(polled, self._clock.monotonic_s())
         self._scheduler.poll(self._tasks.running.values())
+        self._timekeeper.maybe_tick(self._clock.monotonic_s(), self._interval_s)
+
+    def _gather_s(self) -> float | None:
+        """How long to let a trickle arrive; None if each message is wanted as it comes.
+
+        No result is visible before the next commit, and a pass for each message costs far more
+        than the message. Async calls start at once, because they take time.
+        """
+        if not (self._is_trickle and self._gather_max_s) or self._has_more_work:
+            return None
+        if self._scheduler.is_busy or any(t.calls.stages for t in self._tasks.running.values()):
+            return None
+        commit_s = self._committer.last_commit_s + self._commit_interval_s * (1 - EARLY_SHARE)
+        wait_s = commit_s - self._clock.monotonic_s()
+        return min(wait_s, self._gather_max_s) if wait_s > 0 else None
 
     def _poll_wait_s(self) -> float:
         if self._scheduler.is_busy:
             return 0.0
         tasks = self._tasks.running.values()
-        wait_s = min(self._timekeeper.wait_s, IDLE_POLL_S)
+        wait_s = min(self._timekeeper.wait_s, QUIET_POLL_S if self._is_quiet() else IDLE_POLL_S)
         if any(task.calls.is_waiting or task.calls.is_ahead for task in tasks):
             wait_s = min(wait_s, self._steps.check_wait_s())
         if any(task.is_dirty and not task.calls.is_waiting for task in tasks):
@@ -139,14 +179,24 @@ class TaskLoop:
             return min(wait_s, max(0.0, commit_s - self._clock.monotonic_s()))
         return wait_s
 
+    def _is_quiet(self) -> bool:
+        """Whether nothing has happened for long, and nothing follows the wall clock."""
+        last_s = max(self._last_input_s, self._committer.last_commit_s)
+        if self._clock.monotonic_s() < last_s + TIMING.busy_s or self._follows_clock:
+            return False
+        return not (self._tasks.restoring_jobs() or self._scheduler.unfinished())
+
     def _work(self) -> None:
         """Run the tasks in turn until no input is ready or it is time to poll."""
         end_s = self._clock.monotonic_s() + WORK_S
         is_busy = self._has_more_work = True
+        resting = {task for task in self._tasks.running.values() if task.is_resting}
         while is_busy and not self._links.stop.is_set():
             is_busy = False
             self._steps.resume(list(self._tasks.running.values()))
             for task in self._from_next_turn(self._tasks_to_run()):
+                if task in resting:
+                    continue
                 if self._clock.monotonic_s() >= end_s:
                     self._next_turn = task
                     return
@@ -156,6 +206,10 @@ class TaskLoop:
                     is_busy = True
                     if task.calls.stages:
                         self._queries_failing_since_s = None
+                    elif task.is_resting:
+                        resting.add(task)
+                elif not task.calls.stages:
+                    resting.add(task)  # Only a poll, or the time, gives it more to do.
         self._has_more_work = False
 
     def _from_next_turn(self, tasks: list[Task]) -> list[Task]:
@@ -183,21 +237,25 @@ class TaskLoop:
         self._scheduler.run(self._free_tasks, self._commit)
         self._intake.maybe_resume(is_busy=self._has_more_work)
         self._check_time()
+        self._check_readers()
+
+    def _check_readers(self) -> None:
+        tasks = self._tasks.running.values()
+        self._committer.mark_readers.maybe_check(tasks, self._clock.monotonic_s())
 
     def _check_time(self) -> None:
         self._timekeeper.maybe_check(self._clock.monotonic_s())
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
-        pipelines = [task.pipeline for task in tasks if not task.calls.is_waiting]
+        pipelines = [task.pipeline for task in tasks if task.is_dirty and not task.calls.is_waiting]
         expired_count = sum(one.expired_count() for one in pipelines)
         backlog_s = TURNOVER_COMMIT_S
         if expired_count < TURNOVER_ROWS or self._links.output.is_expiring(backlog_s):
             backlog_s = BACKLOG_COMMIT_S
         interval_s = max(self._commit_interval_s, backlog_s if is_behind else 0.0)
-        now_s = self._clock.monotonic_s()
-        self._timekeeper.maybe_tick(now_s, interval_s)
-        is_due = now_s >= self._committer.last_commit_s + interval_s
+        self._interval_s = interval_s = interval_s * (1 - EARLY_SHARE * self._is_gathering)
+        is_due = self._clock.monotonic_s() >= self._committer.last_commit_s + interval_s
         if (
             self._answers and not self._has_more_work
         ):  # Callers wait, so nothing is gained by waiting.
@@ -211,6 +269,8 @@ class TaskLoop:
         tasks = self._tasks.running.values()
         self._has_more_work |= self._timekeeper.has_waking_task
         self._has_more_work |= any(t.calls.owes_commit and t.calls.may_go_on for t in tasks)
+        busy_s, self._committed_busy_s = self._committed_busy_s, self._steps.busy_s
+        self._is_trickle = self._steps.busy_s - busy_s < self._commit_interval_s * TRICKLE_SHARE
         self._committer.commit()
 
     def _roll_back(self, error: FlowlogError) -> None:

@@ -139,6 +139,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
     is_idle: it has had no input for a while, so downstream tasks do not wait for it.
+    reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     migrations: the `migrations_id` of the code that committed it.
@@ -173,6 +174,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
+    reads_joint_marks: bool = msgspec.field(default=False, name="jm")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")

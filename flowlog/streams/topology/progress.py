@@ -107,6 +107,7 @@ def _written(
         reports_progress=reports_progress,
         wakes_readers=reports_progress or (len(writers) > 1 and written.is_awaited),
         loop_inputs=inputs_behind(topology, topology.sub_topologies[task_id.sub_topology], written),
+        is_in_loop=topology.is_in_loop(name),
     )
 
 

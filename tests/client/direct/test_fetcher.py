@@ -357,3 +357,14 @@ def test_a_follower_does_not_decide_where_a_log_ends_and_may_fail(server, new_se
     else:
         follower.handlers[FETCH] = lambda _: fault
     assert (reading.values_to(2), reading.jumps) == ([b"a", b"b"], [])
+
+
+def test_a_single_poll_gets_what_the_leader_has_and_leaves_no_request(read, log):
+    reading = read({PART: 0})
+    reading.fetcher.poll = reading.fetcher.poll_once
+    reading.values_to(0)
+    for value in b"a", b"b":
+        log.append([Record(None, value)])
+    found = reading.fetcher.poll_once(DEADLINE_S, limit=10)
+    assert ([one.value() for one in found.records[PART]], found.ends) == ([b"a", b"b"], {PART: 2})
+    assert not reading.fetcher._fetching._requests

@@ -131,7 +131,7 @@ def test_a_time_far_ahead_holds_up_only_what_waits_behind_it() -> None:
 def test_old_marks_of_a_writer_that_has_more_to_read_by_now_are_not_trusted() -> None:
     log, progress = Log(), Writers(1)
     log.mark(0, 7, AT_END)
-    progress.doubt(0, end_offset=1)
+    progress.doubt(0b1, end_offset=1)
     progress.note(log.read()[0])
     assert progress.until_ms == 7, "it has come that far, though"
     log.mark(0, 9, AT_END)
@@ -321,7 +321,7 @@ def test_a_writer_whose_times_stay_behind_delays_the_others_only_briefly() -> No
 def test_a_task_that_has_just_started_waits_for_the_writers_that_were_busy() -> None:
     log, topic = Log(), merged(2)
     topic.order.received.give_up(1)
-    topic.order.delay = ReorderDelay(topic.order.received, busy=[1])
+    topic.order.delay = ReorderDelay(topic.order.received, busy=0b10)
     log.record(0, 9)
     log.mark(0, 9, AT_END)
     topic.add(log.read())
@@ -338,9 +338,9 @@ def test_other_topics_wait_for_a_writer_that_kept_up_and_is_silent(end: str) -> 
     log.mark(1, 5, NEAR_END)
     topic.add(log.read())
     tick(topic, TIMING.stall_s)
-    assert (topic.until_ms, topic.order.received.rows[1].is_stalled) == (EVERYTHING, False)
+    assert (topic.until_ms, topic.order.received.row_of(1).is_stalled) == (EVERYTHING, False)
     tick(topic, TIMING.stall_s + 0.1)
-    assert (topic.until_ms, topic.order.received.rows[1].is_stalled) == (5, True)
+    assert (topic.until_ms, topic.order.received.row_of(1).is_stalled) == (5, True)
     if end == "mark":
         log.mark(1, 9, AT_END)
         topic.add(log.read(2))

@@ -54,13 +54,13 @@ def test_the_slowest_writer_sets_the_progress() -> None:
 def test_writers_of_added_partitions_are_waited_for() -> None:
     writers = Writers(1)
     writers.note(mark(2, 5))
-    writers.doubt(4, 0)
+    writers.doubt(1 << 4, 0)
     assert writers.slowest() == [0, 1, 3, 4]
 
 
 def test_an_end_mark_counts_only_from_the_offset_where_the_backlog_was_seen() -> None:
     writers = Writers(1)
-    writers.doubt(0, 3)
+    writers.doubt(1, 3)
     writers.note(mark(0, 5, AT_END, offset=2))
     assert writers.until_ms == 5
     writers.note(mark(0, 5, AT_END, offset=3))
@@ -99,7 +99,7 @@ def test_a_commit_rounds_a_writers_lead_down_to_a_power_of_two(
 def test_a_doubt_ends_with_the_first_newer_mark(state: int) -> None:
     writers = Writers(1)
     writers.note(mark(0, 5, state))
-    writers.doubt(0, 3)
+    writers.doubt(1, 3)
     for offset in 2, 3:
         assert writers.has_busy
         assert writers.rows[0].is_doubted

@@ -8,7 +8,7 @@ from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import CommitRefusedError, Committed
 from flowlog.streams.progress import polls
-from flowlog.streams.progress.marks import read_mark
+from flowlog.streams.progress.marks import mark_in
 from flowlog.streams.progress.timing import Timing
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
@@ -138,8 +138,8 @@ class SteppedWorker:
         """The states in the committed marks of the task that reads partition 0."""
         [topic] = self.task.progress.marks.sent
         messages, _ = self.cluster.log(topic, 0).read()
-        marks = [read_mark(one.value()) for one in messages if one.key() is None]
-        return [state for writer, _, state in marks if writer == 0]
+        marks = [mark_in(one) for one in messages if one.key() is None]
+        return [mark.state for mark in marks if mark.writers & 1]
 
     def _set_target(self):
         for member in self.group.members.values():

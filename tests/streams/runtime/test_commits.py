@@ -60,7 +60,7 @@ def test_changed_tasks_commit_when_the_interval_is_over(start):
     unchanged = run.position(SECOND)
     run.step({FIRST: 2})
     run.step(after_s=0.1875)
-    assert run.worker.machine.poll_wait_s == pytest.approx(0.0625)
+    assert run.worker.machine.poll_wait_s == pytest.approx(0.0625 - 0.25 * task_loop.EARLY_SHARE)
     assert (run.commit_count(), stored_count(run)) == (0, None)
     run.step(after_s=0.063)
     assert (run.committed[FIRST], stored_count(run), run.position(SECOND)) == (2, 2, unchanged)
@@ -129,7 +129,7 @@ def test_many_changed_keys_force_a_commit(start, monkeypatch):
 def test_stores_are_flushed_with_the_changelog_end_unless_another_owner_committed(start, other):
     run = start(counting(), FIRST)
     store, flushed = run.task.stores["seen"], []
-    store.flush = lambda: flushed.append(store.position().changelog_offset)
+    store.flush = lambda waits=True: flushed.append(store.position().changelog_offset)
 
     def commit_too(point):
         if point == "committed" and other == "worker":

@@ -20,9 +20,9 @@ def stalled(*task_ids):
     def maybe_process(task, *arguments):
         return 0 if task.id in task_ids else process(task, *arguments)
 
-    def maybe_write_marks(progress):
+    def maybe_write_marks(progress, *arguments):
         if progress._plan.task not in task_ids:
-            write_marks(progress)
+            write_marks(progress, *arguments)
 
     with (
         patch.object(Task, "process", maybe_process),

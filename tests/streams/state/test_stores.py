@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -25,8 +26,14 @@ from flowlog.streams.state.store import Store, StorePosition, prefix_end
 MakeStore = Callable[[], Store]
 
 
+@pytest.fixture
+def stack():
+    with ExitStack() as opened:
+        yield opened
+
+
 @pytest.fixture(params=["memory", "rocks", "guest"])
-def make_store(request: pytest.FixtureRequest, tmp_path: Path) -> MakeStore:
+def make_store(request: pytest.FixtureRequest, tmp_path: Path, stack: ExitStack) -> MakeStore:
     """Opens the same store again and again."""
     if request.param == "memory":
         store = MemoryStore()
@@ -34,9 +41,8 @@ def make_store(request: pytest.FixtureRequest, tmp_path: Path) -> MakeStore:
     if request.param == "guest":
         folders = StoreFolders(tmp_path, StateMemory(), [["a", "b", "c"]])
         for name in "a", "c":
-            neighbor = folders.open_store(name, 0)
+            neighbor = stack.enter_context(closing(folders.open_store(name, 0)))
             neighbor.write([(b"a", b"other"), (b"\xff", b"other")], StorePosition(1000))
-            request.addfinalizer(neighbor.close)
         return lambda: folders.open_store("b", 0)
     return lambda: RocksStore(tmp_path / "store")
 

@@ -10,6 +10,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.session import COMMIT_INTERVAL_MS, Session, SessionOptions
+from flowlog.streams.runtime.warm_up import WARM_UP_RECORDS
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.machine import Killed
@@ -32,6 +33,7 @@ class MemoryWorker:
         standbys: bool = False,
         settings: ClientSettings | None = None,
         runs_connectors: bool = False,
+        warm_up_records: int = WARM_UP_RECORDS,
     ) -> None:
         self.app = app
         self.disk = disk
@@ -46,6 +48,7 @@ class MemoryWorker:
             standbys,
             open_calls=lambda _: SteppedCalls(self.machine),
             connectors=self.connectors if runs_connectors else None,
+            warm_up_records=warm_up_records,
         )
         self._stop = threading.Event()
 

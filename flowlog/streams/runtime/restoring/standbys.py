@@ -1,7 +1,7 @@
 """Standby replicas of other workers' tables, so that a task that moves here need not wait.
 
-Failover is predictable: the assignor depends on the member ids and the current assignment, and both
-are in the commit metadata. So a worker keeps standbys only for the tables that it would inherit if
+Failover is predictable (see `next_tasks`), and the members with their tasks are in the commit
+metadata. So a worker keeps standbys only for the tables that it would inherit if
 any one other worker died. (librdkafka can also describe a group, but kills the process if the
 coordinator is unavailable meanwhile: confluentinc/librdkafka#4605.)
 """
@@ -10,15 +10,12 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from math import inf
 from typing import Final
-from uuid import UUID
 
-from flowlog.assignors.registry import ASSIGNORS
-from flowlog.assignors.spec import Assignor, GroupSpec, MemberSpec, TopicSpec
-from flowlog.assignors.standby_assignment import inheritance
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.state_changes import is_migrating
@@ -34,8 +31,11 @@ from flowlog.streams.ports import (
 )
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import Restoring, start_over_if_stale
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
+
+from .next_tasks import NextTasks
 
 log: Final = logging.getLogger("flowlog.streams.standby")
 
@@ -44,37 +44,6 @@ BATCH_RECORDS: Final = 10_000
 POLL_S: Final = 0.2
 
 OpenStandby = Callable[[StoreNode, int], Store]
-
-
-def inherited(
-    assign: Assignor,
-    owners: Mapping[TopicPart, str],
-    me: str,
-    topics: Mapping[str, int],
-    topology: Topology,
-) -> set[TopicPart]:
-    """The partitions that a member would inherit if any one other member were lost.
-
-    Args:
-        owners: the member that owns each partition.
-        topics: the partition counts of the topics that all members read.
-    """
-    ids = {name: UUID(int=number) for number, name in enumerate(topics)}
-    names = {topic_id: name for name, topic_id in ids.items()}
-    members = {
-        member: MemberSpec(
-            member,
-            frozenset(names),
-            frozenset((ids[topic], n) for (topic, n), owner in owners.items() if owner == member),
-        )
-        for member in {*owners.values(), me}
-    }
-    spec = GroupSpec(
-        members,
-        {ids[name]: TopicSpec(name, count) for name, count in topics.items()},
-        topology.topic_sets(),
-    )
-    return {(names[topic_id], number) for topic_id, number in inheritance(assign, spec, me)}
 
 
 @dataclass(slots=True)
@@ -100,11 +69,15 @@ class Standbys:
         topology: Topology,
         open_standby: OpenStandby,
         *,
-        partition_counts: Mapping[str, int],
-        assignor: str,
+        next_tasks: NextTasks | None,
         member_id: Callable[[], str],
         is_running: Callable[[TaskId], bool],
     ) -> None:
+        """Without `next_tasks` it keeps only those of `expect`, and ends when they are over."""
+        self.has_failed = False
+        """Whether an expected standby cannot be kept."""
+        self._expected: frozenset[TaskId] = frozenset()
+        self._next_poll_s = transport.clock.monotonic_s() + POLL_INTERVAL_S
         self._transport = transport
         self._clock = transport.clock
         self._admin = admin
@@ -112,8 +85,7 @@ class Standbys:
         self._open_standby = open_standby
         self._member_id = member_id
         self._is_running = is_running
-        self._counts = partition_counts
-        self._assign_tasks = ASSIGNORS[assignor]
+        self._next_tasks = next_tasks
         self._lock = threading.Lock()
         self._standbys: dict[tuple[str, int], _Standby] = {}
         self._by_changelog: dict[TopicPart, tuple[str, int]] = {}
@@ -123,8 +95,21 @@ class Standbys:
         self._background: Background | None = None
 
     def start(self) -> None:
-        """Start the thread."""
-        self._background = self._transport.start("flowlog-standby", self._work())
+        """Start the thread, unless it runs."""
+        if self._background is None:
+            self._background = self._transport.start("flowlog-standby", self._work())
+
+    def expect(self, tasks: Collection[TaskId]) -> None:
+        """Keep standbys of these tasks too, in place of the last ones: they are about to come."""
+        if self._expected != frozenset(tasks):
+            self._expected, self._next_poll_s = frozenset(tasks), -inf
+            self.start()
+
+    @property
+    def has_expected(self) -> bool:
+        """Whether the standbys of `expect` have caught up with their changelogs."""
+        found = map(self._standbys.get, self._stores_of(self._expected))
+        return all(one is not None and one.is_complete for one in found)
 
     def close(self, *, clears: bool = False) -> None:
         """Stop the thread and close all standby stores; `clears`: empty them first."""
@@ -172,62 +157,54 @@ class Standbys:
         """The total lag in changelog records, markers included; None if it is unknown."""
         offsets = self.offsets()
         try:
-            ends = self._admin.end_offsets(offsets)
+            ends = self._admin.end_offsets(offsets) if offsets else {}
         except FlowlogError:
             return None
         return sum(max(0, ends[part] - offset) for part, offset in offsets.items())
 
     def _work(self) -> Work:
-        app, next_poll_s = self._topology.app, self._clock.monotonic_s() + POLL_INTERVAL_S
+        app = self._topology.app
         try:
             with closing(self._admin.open_reader()) as reader:
                 while not self._is_closed:
-                    if self._clock.monotonic_s() >= next_poll_s:
+                    if self._clock.monotonic_s() >= self._next_poll_s:
+                        self._next_poll_s = self._clock.monotonic_s() + POLL_INTERVAL_S
                         self._refresh(reader)
-                        next_poll_s = self._clock.monotonic_s() + POLL_INTERVAL_S
+                    if not (self._next_tasks or self._expected or self._standbys):
+                        return
                     if self._by_changelog:
                         self._apply(reader.poll(POLL_S, limit=BATCH_RECORDS))
                         self._note_ends(reader)
                     yield 0 if self._by_changelog else POLL_S
         except Exception:
+            self.has_failed = True
             log.exception("%s: the standby thread failed; standbys are no longer updated", app)
 
     def _refresh(self, reader: PartitionReader) -> None:
         """Open and close standbys to match the current assignment."""
-        me = self._member_id()
         try:
             positions = self._admin.positions(self._topology.app)
             self._follow_migration(is_running=is_migrating(self._topology, positions))
         except FlowlogError as error:
             log.debug("cannot read the group's committed offsets: %s", error)
             return
-        topics = {name: self._counts[name] for name in self._topology.source_topics()}
-        owners = {
-            (topic, number): position.member
-            for (topic, number), position in positions.items()
-            if position.member and number < topics.get(topic, 0)
-        }
-        if not me or not owners:
-            return  # not known yet
-        parts = inherited(self._assign_tasks, owners, me, topics, self._topology)
-        tasks = {
-            TaskId(self._topology.sub_topology_of(topic).number, partition)
-            for topic, partition in parts
-        }
+        inherited, expected = self._inherited(positions), self._expected
+        if inherited is None and not expected:
+            return
+        tasks = {*(inherited or ()), *expected}
         new = self._openable(tasks)
         with self._lock:  # A task that starts from now on waits in `take`, and gets its standby.
-            wanted = {
-                (node.name, task.partition): node
-                for task in sorted(tasks)
-                if not self._is_running(task)
-                for node in self._topology.sub_topologies[task.sub_topology].stores
-            }
+            wanted = self._stores_of([task for task in tasks if not self._is_running(task)])
+            awaited = self._stores_of(expected)
             before = set(self._by_changelog)
             for key in [key for key in self._standbys if key not in wanted]:
                 self._standbys.pop(key).store.close()
             for (name, partition), node in wanted.items():
                 if (name, partition) in new:
                     self._open(node, partition)
+                if (name, partition) in awaited and (name, partition) not in self._standbys:
+                    self.has_failed = True
+                    break  # Each further one might wait for another process, too.
             self._by_changelog = {
                 (self._topology.changelog_of(node), partition): (name, partition)
                 for (name, partition), node in wanted.items()
@@ -236,14 +213,28 @@ class Standbys:
             if set(self._by_changelog) != before:
                 self._assign(reader)
 
+    def _inherited(self, positions: Mapping[TopicPart, TaskPosition]) -> set[TaskId] | None:
+        """None if they are not known yet."""
+        if (tasks := self._next_tasks) is None:
+            return set()
+        owners = {p: one.member for p, one in positions.items() if one.member and tasks.is_read(p)}
+        me = self._member_id()
+        return tasks.after_a_loss(owners, me) if me and owners else None
+
+    def _stores_of(self, tasks: Collection[TaskId]) -> dict[tuple[str, int], StoreNode]:
+        return {
+            (node.name, task.partition): node
+            for task in sorted(tasks)
+            for node in self._topology.sub_topologies[task.sub_topology].stores
+        }
+
     def _openable(self, tasks: set[TaskId]) -> list[tuple[str, int]]:
         """The stores without a standby, unless that would skip deleted records of their changelog."""
         topology = self._topology
         parts = {
-            (node.name, task.partition): Partition(topology.changelog_of(node), task.partition)
-            for task in sorted(tasks)
-            for node in topology.sub_topologies[task.sub_topology].stores
-            if (node.name, task.partition) not in self._standbys
+            key: Partition(topology.changelog_of(node), key[1])
+            for key, node in self._stores_of(tasks).items()
+            if key not in self._standbys
         }
         try:
             ranges = self._admin.offset_ranges(list(parts.values())) if parts else {}

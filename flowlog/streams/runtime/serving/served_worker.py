@@ -84,13 +84,11 @@ class ServedWorker:
 
     def standby_count(self) -> int:
         """The number of standbys that this worker keeps."""
-        standbys = self._session.standbys
-        return 0 if standbys is None else len(standbys.offsets())
+        return len(self._session.standbys.offsets())
 
     def standby_lag(self) -> int | None:
         """The standbys' total lag in changelog records, markers included; None if it is unknown."""
-        standbys = self._session.standbys
-        return 0 if standbys is None else standbys.lag()
+        return self._session.standbys.lag()
 
     def partition_count(self, sub_topology: SubTopology) -> int:
         return sub_topology.task_count(self._session.links.topics.counts)
@@ -100,8 +98,7 @@ class ServedWorker:
 
     def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         """A local standby of another worker's table; see `Standbys.standby_of`."""
-        standbys = self._session.standbys
-        return None if standbys is None else standbys.standby_of(table, partition)
+        return self._session.standbys.standby_of(table, partition)
 
     def topic_id(self, topic: str) -> str:
         """The id of a topic that the app reads; "" where the cluster has none."""

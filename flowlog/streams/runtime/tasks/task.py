@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
+from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
@@ -69,6 +70,7 @@ class Task:
         self.sub_topology = sub_topology
         self.stores = dict(stores)
         self.topics = tuple(topics)
+        self.parts = [(topic, partition) for topic in topics]
         self.committed_offsets = dict(offsets)
         self.shares = Shares(self, join_jobs(self, position))
         self.pipeline = Pipeline(
@@ -112,6 +114,7 @@ class Task:
             self.inputs[topic].time_limit = self.times.input
         self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
         self._stream_topics = topology.stream_topics()
+        self._has_repartitions = bool(plan.reads or plan.writes)
         self._is_dirty = False
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
@@ -154,6 +157,14 @@ class Task:
         """Drop buffered input; it will be fetched again from the next offset."""
         self.progress.rewind()
         self.calls.cancel()
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether `process` would find nothing to do, and nothing to note."""
+        inputs = self.inputs
+        if self.wall_timers.may_be_due or inputs.is_held or inputs.is_settling or self.calls.stages:
+            return False
+        return not any(inputs.topics)
 
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
@@ -219,7 +230,7 @@ class Task:
         """Whether it has done nothing since its last commit, so that its stores are current."""
         return self.is_between_batches and not self.is_dirty
 
-    def flush(self) -> bool:
+    def flush(self, joint_marks: JointMarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
 
         Returns False if it has to wait for async calls. Commit the task at once if it returns True.
@@ -229,7 +240,7 @@ class Task:
             self.next_offsets[name] = max(before, merged.next_offset)
         if not self.pipeline.flush(self._inputs_read()):
             return False
-        self.progress.write_marks()
+        self.progress.write_marks(joint_marks)
         return True
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
@@ -262,15 +273,16 @@ class Task:
             finished=progress.finished,
             is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,
             member=member,
+            reads_joint_marks=self._has_repartitions,
             **self.shares.position_fields(),
         )
         return self._stamp.apply(position)
 
-    def written(self) -> None:
-        """The commit is durable: write the stores."""
+    def written(self, position: TaskPosition) -> None:
+        """The commit with this position is durable: write the stores."""
         self.pipeline.written(self._inputs_read(), self._stamp.number)
         self.committed_offsets = dict(self.next_offsets)
-        self.committed_position = self.position()
+        self.committed_position = position
         self.shares.written()
         self._stamp.number += 1
         self._is_dirty = self.progress.needs_commit = False

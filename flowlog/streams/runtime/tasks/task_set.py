@@ -90,6 +90,7 @@ class TaskSet:
         self._placement_check = PlacementCheck(around.topology, around.partition_counts)
         self._open_store = open_store
         self._restorer = restorer
+        self._ids: dict[TopicPart, TaskId] = {}
         self._starting: TaskId | None = None
         self._restoring: dict[TaskId, _Restoring] = {}
         self._suspended: dict[TaskId, Task] = {}
@@ -117,7 +118,7 @@ class TaskSet:
 
     def running_parts(self) -> list[TopicPart]:
         """The partitions of the running tasks."""
-        return [(topic, task.partition) for task in self.running.values() for topic in task.topics]
+        return [part for task in self.running.values() for part in task.parts]
 
     @property
     def has_incomplete(self) -> bool:
@@ -126,7 +127,10 @@ class TaskSet:
 
     def task_id_of(self, topic: str, partition: int) -> TaskId:
         """The task that reads a partition."""
-        return TaskId(self._topology.sub_topology_of(topic).number, partition)
+        if (task_id := self._ids.get((topic, partition))) is None:
+            number = self._topology.sub_topology_of(topic).number
+            task_id = self._ids[topic, partition] = TaskId(number, partition)
+        return task_id
 
     def whole(self, partitions: Collection[TopicPart]) -> list[TopicPart]:
         """Add newly assigned partitions; return all pending ones whose tasks can now start."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.cursor import RECORDS_DAMAGED
-from flowlog.client.direct.fetcher import Fetcher, Jump
+from flowlog.client.direct.fetcher import Fetched, Fetcher, Jump
 from flowlog.client.direct.groups.classic import ClassicMember
 from flowlog.client.direct.groups.consumer import ConsumerMember
 from flowlog.client.direct.groups.coordinator import Coordinator
@@ -53,6 +53,8 @@ from .sender import end_transaction_of
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
+GATHER_S: Final = 0.05
+"""The longest wait for a leader that should answer at once. Its records go into a later commit."""
 IDLE_STALLS_MAX: Final = 3
 """A stall without computing is mostly a paused process or machine, which no client survives."""
 
@@ -91,6 +93,7 @@ class DirectInput(ClusterInput):
         brokers = self._fetcher.brokers
         self._coordinator = Coordinator(brokers, self._group, brokers.pump)
         self._member = self._new_member(cluster)
+        self.next_member_id = self._member.identity.member_id
         self._commits: dict[TopicPart, OffsetEntry] = {}
         """The last one that was read or made for each partition."""
         self._idle_stall_count = 0
@@ -107,6 +110,13 @@ class DirectInput(ClusterInput):
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
         """Raises `ClientError`, `StateError` for damaged records, or `InterpreterHeldError`."""
+        return self._poll(timeout_s, limit, self._fetcher.poll)
+
+    def gather(self, wait_s: float, *, limit: int) -> Polled:
+        self._stop.wait(wait_s)
+        return self._poll(GATHER_S, limit, self._fetcher.poll_once)
+
+    def _poll(self, timeout_s: float, limit: int, fetch: Callable[..., Fetched[Any]]) -> Polled:
         end_s = time.monotonic() + timeout_s
         while True:
             self._member.note_alive()
@@ -118,7 +128,7 @@ class DirectInput(ClusterInput):
                 if self.is_incremental and error.code in ("UNSUPPORTED_ASSIGNOR", UNSUPPORTED):
                     raise protocol_lost(error) from None
                 raise
-            polled = self._fetch(max(0.0, end_s - time.monotonic()), limit)
+            polled = self._fetch(max(0.0, end_s - time.monotonic()), limit, fetch)
             if polled.batches or polled.ends or not self._member.has_changes:
                 return polled
 
@@ -218,11 +228,11 @@ class DirectInput(ClusterInput):
             on_change=self._fetcher.wake,
         )
 
-    def _fetch(self, timeout_s: float, limit: int) -> Polled:
+    def _fetch(self, timeout_s: float, limit: int, fetch: Callable[..., Fetched[Any]]) -> Polled:
         if not (limit := self.ration.allow(limit, timeout_s)):
             return Polled()
         try:
-            fetched = self._fetcher.poll(timeout_s, limit=limit)
+            fetched = fetch(timeout_s, limit=limit)
         except ClientError as error:
             if error.code == RECORDS_DAMAGED:
                 raise StateError(str(error), code=error.code, hint=error.hint) from None

@@ -110,6 +110,11 @@ class GroupReader(ClusterInput):
         self.ration.count += len(messages)
         return self._split(messages)
 
+    def gather(self, wait_s: float, *, limit: int) -> Polled:
+        """The client fetches in the background meanwhile."""
+        self._stop.wait(wait_s)
+        return self.poll(0.0, limit=limit)
+
     def keep_alive(self) -> None:
         """Restart the poll interval. Asking for no message runs no callback either.
 

@@ -114,6 +114,7 @@ class MemoryInput:
         self._paused: set[TopicPart] = set()
         self._listener: GroupListener | None = None
         self.member = self._new_member()
+        self.next_member_id = self.member.id if self.is_incremental else ""
 
     def subscribe(self, listener: GroupListener) -> None:
         self._listener = listener
@@ -127,6 +128,11 @@ class MemoryInput:
         self._reader.paused = self._paused | self.cut_off
         polled = self._reader.poll(timeout_s, limit=limit)
         self._machine.poll_wait_s = 0.0 if polled.batches or polled.ends else timeout_s
+        return polled
+
+    def gather(self, wait_s: float, *, limit: int) -> Polled:
+        polled = self.poll(wait_s, limit=limit)
+        self._machine.poll_wait_s = wait_s
         return polled
 
     def keep_alive(self) -> None:

@@ -43,7 +43,7 @@ def commit(task: Task) -> list[tuple[int, int, int]]:
     sender = Mock(send=lambda *_: ())
     task.flush()
     task.outputs.drain(sender)
-    task.written()
+    task.written(task.position())
     rows = [row for call in sender.send_to.mock_calls if call.args[1] == 0 for row in call.args[2]]
     return [(*read_mark(value)[1:], timestamp_ms) for _, value, timestamp_ms in rows]
 
@@ -88,7 +88,7 @@ def test_an_idle_reader_waits_thirty_seconds_for_a_writer_with_a_backlog(
     task.process()
     for _ in range(2):
         task.progress.settle()
-    task.written()
+    task.written(task.position())
     if is_at_end:
         task.note_end(topic, 2)
     for now_s in 100, 129.9, 130.25:  # The last is too soon for time to move.

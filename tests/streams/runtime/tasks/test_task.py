@@ -37,7 +37,7 @@ def test_a_task_with_input_left_is_not_idle() -> None:
     task.progress.note_idle()
     assert not task.is_dirty, "it has nothing to tell yet"
     task.process()
-    task.written()
+    task.written(task.position())
     task.note_end("lines", 1)
     task.progress.note_idle()
     assert task.is_dirty
@@ -53,12 +53,12 @@ def test_a_task_says_that_it_has_finished_until_more_comes() -> None:
     assert task.position().finished == 0, "there is input left"
     while task.process():
         pass
-    task.written()
+    task.written(task.position())
     task.note_end("lines", 3)
     for asked, has_changed in ((7, True), (7, False), (8, True)):
         task.progress.finish(asked, 0.0)
         assert (task.position().finished, task.is_dirty) == (asked, has_changed)
-        task.written()
+        task.written(task.position())
     assert task.committed_offsets == {"lines": 3}, "what ends the topic are markers"
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
     assert task.position().finished == 0
@@ -71,7 +71,7 @@ def test_a_store_knows_how_much_of_its_changelog_it_has() -> None:
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
     task.process()
     task.flush()
-    task.written()
+    task.written(task.position())
     assert task.pipeline.written_changelogs() == {"lines-seen": "app-lines-seen-changelog"}
     task.pipeline.note_changelog_end("lines-seen", 4)
     assert task.stores["lines-seen"].position().changelog_offset == 4
@@ -85,7 +85,7 @@ def test_a_store_knows_what_was_read_also_where_nothing_changed() -> None:
     task.add("lines", [sandbox.write("lines", (None, b'"a"', 5, None, None))])
     task.process()
     task.flush()
-    task.written()
+    task.written(task.position())
     position = task.stores["lines-seen"].position()
     assert (position.inputs, position.stream_time_ms) == (
         {"lines": (sandbox.cluster.topic_ids["lines"], 1)},
@@ -113,7 +113,7 @@ def counting() -> tuple[Sandbox, Task]:
     sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
     sandbox.start()
     [task] = sandbox.running().values()
-    task.written()
+    task.written(task.position())
     return sandbox, task
 
 
@@ -161,7 +161,7 @@ def test_a_table_is_loaded_once_its_end_is_committed() -> None:
     [task] = sandbox.running().values()
     task.note_end("names", 1)
     assert (task.is_loaded, task.is_dirty) == (False, True)
-    task.written()
+    task.written(task.position())
     task.note_end("names", 1)
     assert (task.is_loaded, task.is_dirty) == (True, False)
 

@@ -195,7 +195,7 @@ def test_tasks_that_come_back_go_on_and_only_the_others_are_given_up() -> None:
     tasks.assign([Committed("lines", 0, 0, None), Committed("lines", 1, 0, None)])
     before = dict(tasks.running)
     for task in before.values():
-        task.written()
+        task.written(task.position())
     tasks.suspend()
     tasks.assign([Committed("lines", 0, 0, None)])
     assert tasks.running == {TaskId(0, 0): before[TaskId(0, 0)]}
@@ -373,7 +373,7 @@ def test_a_suspended_task_resumes_only_if_nobody_has_committed_since(
     tasks = tasks_of(counting_lines(), EndingRestorer())
     tasks.assign([Committed("lines", 0, 5, None)])
     [task] = tasks.take_restored()
-    task.written()
+    task.written(task.position())
     task.add("lines", [Message("lines", 0, 5, (b"k", b"", 0, None, None))])
     tasks.assign([Committed("lines", 1, 5, None)])
     tasks.suspend()

@@ -1,0 +1,72 @@
+"""Joins the marks of one commit, so that their number grows with the partitions and not their square.
+
+Writers in the same state, and at nearly the same time, share a mark. Readers then take each of them to be
+as far as the slowest. The others are told so, and report again soon: the slowest may have moved on.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from .marks import HOLDING, IDLE, joint_headers, pack_mark
+
+SPREAD_MS: Final = 5_000
+"""Readers sort a mark after the records of all its writers. One far ahead would hold the others up."""
+
+
+class Report(NamedTuple):
+    """One writer's mark. `note_understated` is called with the topic if readers hear less than this."""
+
+    processed_ms: int
+    time_ms: int
+    number: int
+    note_understated: Callable[[str], None]
+
+
+class JointMarks:
+    """The marks of one commit."""
+
+    def __init__(self) -> None:
+        self._reports = defaultdict[tuple[str, int], list[Report]](list)
+
+    def add(self, topic: str, state: int, report: Report) -> None:
+        """A writer that is `HOLDING` must send its own mark: it does not report again."""
+        assert state != HOLDING
+        self._reports[topic, state].append(report)
+
+    def rows(self) -> Iterator[tuple[str, Any]]:
+        """Each topic, with a row for each of its partitions. They must follow the writers' records."""
+        for (topic, state), reports in self._reports.items():
+            for group in _groups(sorted(reports)):
+                yield topic, _row(topic, state, group)
+
+
+def _groups(reports: Sequence[Report]) -> Iterator[list[Report]]:
+    group: list[Report] = []
+    for one in reports:
+        if group and not _is_near(one, group[0]):
+            yield group
+            group = []
+        group.append(one)
+    yield group
+
+
+def _is_near(one: Report, first: Report) -> bool:
+    """The first is the slowest in both times, so that it need not report again."""
+    leads_ms = one.processed_ms - first.processed_ms, one.time_ms - first.time_ms
+    return min(leads_ms) >= 0 and max(leads_ms) <= SPREAD_MS
+
+
+def _row(topic: str, state: int, group: Sequence[Report]) -> Any:
+    slowest = group[0]
+    writers, latest_ms = 0, slowest.time_ms
+    for one in group:
+        writers |= 1 << one.number
+        latest_ms = max(latest_ms, one.time_ms)
+        if state != IDLE and one[:2] != slowest[:2]:
+            one.note_understated(topic)
+    headers = joint_headers(writers, latest_ms) if len(group) > 1 else None
+    mark = pack_mark(slowest.number, slowest.time_ms, state)
+    return None, mark, max(0, slowest.processed_ms), headers, None

@@ -1,0 +1,66 @@
+"""Decides whether a worker's tasks may share their marks; see `progress/joint_marks`.
+
+A worker of 0.2.0 hears only one writer of a joint mark, and would wait for the others. So each task
+sends its own marks while such a worker has made the last commit of any task with repartition topics.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from math import inf
+from typing import Final
+
+from flowlog.client.errors import ClientError
+from flowlog.streams.runtime.tasks.task import Task
+
+from .links import Links
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+CHECK_S: Final = 5.0
+
+
+class MarkReaders:
+    """Used by the task thread only."""
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        topology = links.topics.topology
+        self._parts = [
+            part
+            for part in topology.sub_topologies
+            if part.writes or any(source.is_repartition for source in part.sources)
+        ]
+        self._are_current = False
+        self._next_check_s = -inf
+
+    @property
+    def take_joint_marks(self) -> bool:
+        """Not at a rebuild's switch, which waits until no task repeats a mark."""
+        return self._are_current and not self._links.guard.drain_request
+
+    def maybe_check(self, tasks: Collection[Task], now_s: float) -> None:
+        """Called periodically with the running tasks."""
+        if now_s < self._next_check_s or not any(task.progress.marks.sent for task in tasks):
+            return
+        self._next_check_s = now_s + CHECK_S
+        try:
+            are_current = self._runs_all(tasks) or self._have_current_commits()
+        except ClientError as error:
+            log.debug("cannot read the group's committed offsets: %s", error)
+            return
+        if self._are_current and not are_current:
+            for task in tasks:
+                task.progress.needs_commit |= task.progress.marks.repeat()
+        self._are_current = are_current
+
+    def _runs_all(self, tasks: Collection[Task]) -> bool:
+        counts, numbers = self._links.topics.counts, {part.number for part in self._parts}
+        own_count = sum(task.id.sub_topology in numbers for task in tasks)
+        return own_count == sum(part.task_count(counts) for part in self._parts)
+
+    def _have_current_commits(self) -> bool:
+        topics = {topic for part in self._parts for topic in part.topics}
+        positions = self._links.quick_admin.positions(self._links.app)
+        return all(at.reads_joint_marks for (topic, _), at in positions.items() if topic in topics)

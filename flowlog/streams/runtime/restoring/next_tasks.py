@@ -1,0 +1,55 @@
+"""Predicts which tasks a worker would get. The assignor depends only on the members and what they own."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from uuid import UUID
+
+from flowlog.assignors.registry import ASSIGNORS
+from flowlog.assignors.spec import GroupSpec, MemberSpec, Partition, TopicSpec
+from flowlog.assignors.standby_assignment import inheritance
+from flowlog.client.groups import GroupMember
+from flowlog.streams.ports import TopicPart
+from flowlog.streams.topology.topology import TaskId, Topology
+
+
+class NextTasks:
+    """For a group whose members all read the app's topics."""
+
+    def __init__(self, topology: Topology, counts: Mapping[str, int], assignor: str) -> None:
+        self._topology, self._counts, self._assign = topology, counts, ASSIGNORS[assignor]
+        self._ids = {name: UUID(int=n) for n, name in enumerate(topology.source_topics())}
+
+    def after_a_loss(self, owners: Mapping[TopicPart, str], me: str) -> set[TaskId]:
+        """Those that a member would inherit if any one other member were lost."""
+        members = [
+            self._member(member, [part for part, owner in owners.items() if owner == member])
+            for member in {*owners.values(), me}
+        ]
+        return self._tasks(inheritance(self._assign, self._group(members), me))
+
+    def on_joining(self, others: Collection[GroupMember], me: str) -> set[TaskId]:
+        """Those that a new member would get."""
+        members = [
+            self._member(one.member_id, [(p.topic, p.number) for p in one.partitions])._replace(
+                instance_id=one.instance_id or None
+            )
+            for one in others
+        ]
+        return self._tasks(self._assign(self._group([*members, self._member(me, ())]))[me])
+
+    def is_read(self, part: TopicPart) -> bool:
+        """Whether the app has a task for this partition."""
+        return part[0] in self._ids and part[1] < self._counts[part[0]]
+
+    def _member(self, member_id: str, parts: Collection[TopicPart]) -> MemberSpec:
+        owned = frozenset((self._ids[part[0]], part[1]) for part in parts if self.is_read(part))
+        return MemberSpec(member_id, frozenset(self._ids.values()), owned)
+
+    def _group(self, members: Collection[MemberSpec]) -> GroupSpec:
+        topics = {id_: TopicSpec(name, self._counts[name]) for name, id_ in self._ids.items()}
+        return GroupSpec({m.member_id: m for m in members}, topics, self._topology.topic_sets())
+
+    def _tasks(self, parts: Collection[Partition]) -> set[TaskId]:
+        names, sub_topology_of = list(self._ids), self._topology.sub_topology_of
+        return {TaskId(sub_topology_of(names[id_.int]).number, number) for id_, number in parts}

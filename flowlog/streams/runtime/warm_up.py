@@ -1,0 +1,95 @@
+"""A new worker copies the tables of the tasks that it will get, and only then joins its group.
+
+Their owners go on meanwhile, so a move pauses a task for a moment and not for its restore. The
+worker predicts the assignment. A task that it did not expect is restored as ever.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection
+from math import inf
+from typing import Final
+
+from flowlog.base.text_values import plural
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition
+from flowlog.streams.runtime.restoring.next_tasks import NextTasks
+from flowlog.streams.runtime.restoring.standbys import Standbys
+from flowlog.streams.topology.topology import TaskId
+
+from .links import Links
+
+log: Final = logging.getLogger("flowlog.streams.worker")
+
+WARM_UP_RECORDS: Final = 50_000
+"""Fewer are restored in a moment."""
+WARM_UP_MAX_S: Final = 600.0
+PREDICT_S: Final = 1.0
+HANDOVER_S: Final = 30.0
+"""The copies are kept for so long after joining. By then the tasks have come."""
+
+
+class WarmUp:
+    """Used by the task thread only."""
+
+    def __init__(
+        self,
+        links: Links,
+        next_tasks: NextTasks,
+        standbys: Standbys,
+        join: Callable[[], None],
+        least_records: int,
+    ) -> None:
+        """Joins at once if there is little to copy, or nobody to go on meanwhile."""
+        self.is_copying = False
+        self._links, self._next_tasks, self._standbys = links, next_tasks, standbys
+        self._join = join
+        self._end_s, self._predict_s = inf, 0.0
+        tasks = self._predict()
+        if not tasks or self._record_count(tasks) <= least_records:
+            join()
+            return
+        log.info("%s: copying the tables of %s first", links.app, plural(len(tasks), "task"))
+        self.is_copying, self._end_s = True, links.clock.monotonic_s() + WARM_UP_MAX_S
+        standbys.expect(tasks)
+
+    def step(self) -> None:
+        """Called in each pass."""
+        now_s, standbys = self._links.clock.monotonic_s(), self._standbys
+        if not self.is_copying:
+            if now_s >= self._end_s:
+                self._end_s = inf
+                standbys.expect(())
+        elif now_s >= self._predict_s or standbys.has_expected:
+            self._predict_s = now_s + PREDICT_S
+            standbys.expect(self._predict())
+            if now_s >= self._end_s:
+                log.warning("%s: joining before its tables are copied", self._links.app)
+            if standbys.has_expected or standbys.has_failed or now_s >= self._end_s:
+                self.is_copying, self._end_s = False, now_s + HANDOVER_S
+                self._join()
+
+    def _predict(self) -> set[TaskId]:
+        """The tasks with stores that the worker would take from others; none if it cannot tell."""
+        links = self._links
+        parts, me = links.topics.topology.sub_topologies, links.input.next_member_id
+        if not (me and any(part.stores for part in parts)):
+            return set()
+        try:
+            others = links.quick_admin.members(links.app)
+        except ClientError as error:
+            log.debug("cannot describe the group: %s", error)
+            return set()
+        tasks = self._next_tasks.on_joining(others, me) if others else ()
+        return {task for task in tasks if parts[task.sub_topology].stores}
+
+    def _record_count(self, tasks: Collection[TaskId]) -> int:
+        """At most so many are in their changelogs."""
+        topology = self._links.topics.topology
+        changelogs = [
+            Partition(topology.changelog_of(node), task.partition)
+            for task in sorted(tasks)
+            for node in topology.sub_topologies[task.sub_topology].stores
+        ]
+        return sum(self._links.admin.end_offsets(changelogs).values())

@@ -1,0 +1,94 @@
+"""Readers of joint marks never get ahead of the writers, and catch up with them."""
+
+import random
+
+import pytest
+
+from flowlog.streams.progress.joint_marks import SPREAD_MS, JointMarks, Report
+from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
+from flowlog.streams.progress.writers import Writers
+from flowlog.streams.transports.memory.log import Message
+
+COUNT = 12
+
+
+class Readers:
+    """Of single marks, of joint ones, and of joint ones without their header, as in 0.2.0."""
+
+    def __init__(self):
+        self.single, self.joint, self.earlier = (Writers(COUNT) for _ in range(3))
+        self.last = {}
+        self.understated = set()
+        self.row_count = 0
+
+    def commit(self, marks):
+        joint = JointMarks()
+        self.last |= marks
+        self.understated -= marks.keys()
+        for number, (state, time_ms, processed_ms) in marks.items():
+            row = None, pack_mark(number, time_ms, state), processed_ms, None, None
+            self.single.note(Message("t", 0, 0, row))
+            note = lambda topic, number=number: self.understated.add(number)  # noqa: E731
+            joint.add("t", state, Report(processed_ms, time_ms, number, note))
+        for _, row in joint.rows():
+            self.row_count += 1
+            self.joint.note(Message("t", 0, 0, row))
+            self.earlier.note(Message("t", 0, 0, (*row[:3], None, None)))
+
+
+def summary(writers):
+    return writers.time_ms, writers.until_ms, writers.latest_ms, writers.has_idle, writers.has_busy
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_joint_marks_say_at_most_what_single_ones_do_and_the_same_once_repeated(seed):
+    draw, readers, times = random.Random(seed), Readers(), [0] * COUNT
+    for _ in range(40):
+        marks = {}
+        for number in draw.sample(range(COUNT), draw.randint(1, COUNT)):
+            times[number] += draw.choice([0, 1, 50, 900, SPREAD_MS])
+            state = draw.choice([AT_END, AT_END, AT_END, IDLE, IDLE, NEAR_END, BEHIND])
+            lag_ms = draw.randrange(100) if state in (BEHIND, NEAR_END) else 0
+            marks[number] = state, times[number], max(0, times[number] - lag_ms)
+        readers.commit(marks)
+        single, joint = readers.single, readers.joint
+        assert joint.until_ms <= single.until_ms
+        assert single.time_ms is None or joint.time_ms <= single.time_ms
+        assert summary(joint)[2:] == summary(single)[2:]
+        if draw.random() < 0.3:
+            for _ in range(COUNT):
+                readers.commit({number: readers.last[number] for number in readers.understated})
+            assert not readers.understated
+            assert summary(joint) == summary(single)
+
+
+def test_a_release_that_ignores_the_header_waits_for_the_slowest_writer():
+    readers = Readers()
+    for number in range(COUNT):
+        readers.commit({number: (IDLE, 100, 100)})
+    readers.commit({3: (AT_END, 300, 300), 5: (AT_END, 200, 200), 7: (AT_END, 400, 400)})
+    assert readers.earlier.time_ms == 200
+    readers.commit({3: (AT_END, 500, 500), 5: (AT_END, 600, 600), 7: (AT_END, 700, 700)})
+    assert readers.earlier.time_ms <= readers.joint.time_ms == 500
+
+
+def test_writers_that_keep_up_share_one_mark_and_one_row():
+    readers = Readers()
+    for now_ms in range(0, 5_000, 100):
+        readers.commit({n: (AT_END, now_ms + n, now_ms + n) for n in range(COUNT)})
+    assert (readers.row_count, len(readers.joint.rows)) == (50, 1)
+
+
+def test_a_writer_that_is_far_ahead_has_its_own_mark():
+    readers = Readers()
+    readers.commit({n: (AT_END, ms, ms) for n, ms in enumerate([0, SPREAD_MS, SPREAD_MS + 1])})
+    assert (readers.row_count, readers.understated) == (2, {1})
+
+
+def test_a_commit_keeps_the_rows_of_joint_marks():
+    readers, restored = Readers(), Writers(COUNT)
+    readers.commit({n: (IDLE if n % 3 else AT_END, 108, 108) for n in range(COUNT - 1)})
+    restored.restore_times(readers.joint.pack_times(100), 100)
+    restored.restore_finished(readers.joint.pack_finished())
+    assert restored.pack_times(100) == readers.single.pack_times(100)
+    assert restored.slowest() == [COUNT - 1]

@@ -1,0 +1,95 @@
+"""What keeps a trickle cheap: gathered input, rare passes, and marks that tasks share."""
+
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from flowlog.streams.ports import BATCH_RECORDS
+from flowlog.streams.progress.marks import mark_in
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.runtime import mark_readers, task_loop
+from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
+
+
+def gathered_s(run, counts=None):
+    """How long the next pass lets its input arrive; None if it takes it as it comes."""
+    run.input.gather = gather = Mock(wraps=type(run.input).gather.__get__(run.input))
+    run.step(counts)
+    return gather.call_args.args[0] if gather.called else None
+
+
+def test_a_trickle_arrives_until_shortly_before_the_next_commit(start):
+    run = start(counting(), FIRST)
+    run.step({FIRST: 1}, after_s=1)
+    assert run.commit_count() == 1, "after a pause, a record is committed at once"
+    assert gathered_s(run, {FIRST: 1}) == pytest.approx(0.1 * (1 - task_loop.EARLY_SHARE))
+
+
+def test_a_join_looks_at_its_topics_more_often(start):
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: 1}, after_s=1)
+    assert gathered_s(run) == TIMING.arrival_s / 2
+
+
+def test_results_that_are_visible_before_their_commit_are_not_delayed(start):
+    run = start(counting(processing="at_least_once"), FIRST)
+    run.step({FIRST: 1}, after_s=1)
+    assert gathered_s(run) is None
+
+
+def test_a_backlog_and_slow_steps_do_not_wait(start):
+    run = start(counting(), FIRST)
+    run.step({FIRST: 1}, after_s=1)
+    run.step({FIRST: BATCH_RECORDS})
+    assert gathered_s(run) is None
+    run.session.loop._steps.busy_s += 0.05
+    run.step({FIRST: 1}, after_s=2)
+    assert gathered_s(run) is None
+    run.step({FIRST: 1}, after_s=2)
+    assert gathered_s(run)
+
+
+def test_a_worker_without_input_looks_at_its_tasks_less_often(start):
+    run = start(counting(), FIRST)
+    waits_s = []
+    for after_s, count in (2, 0), (1, 0), (TIMING.busy_s, 0), (0, 1), (1, 0), (1, 0):
+        run.step({FIRST: count}, after_s=after_s)
+        waits_s.append(run.worker.machine.poll_wait_s)
+    assert (waits_s[2], waits_s[-1]) == (task_loop.QUIET_POLL_S, task_loop.IDLE_POLL_S)
+
+
+def writers_of_new_marks(run):
+    """Of those that the next record in each partition brings about."""
+    [topic] = run.task.progress.marks.sent
+    log = run.cluster.log(topic, 0)
+    before = log.end_offset
+    for _ in range(2):
+        row = b"k", b"1", int(run.now_s * 1000), None, None
+        run.write(FIRST, row=row)
+        run.write(SECOND, row=row)
+        run.step(after_s=0.11)
+    return {mark_in(one).writers for one in log.read(before)[0] if one.key() is None}
+
+
+def test_tasks_share_their_marks_unless_an_earlier_release_reads_them(start):
+    run = start(rekeying(), FIRST, SECOND)
+    assert writers_of_new_marks(run) == {0b11}
+    reader = *run.task.progress.marks.sent, 1
+    for is_current, wanted in (False, {0b01, 0b10}), (True, {0b11}):
+        position = replace(run.position(FIRST), offset=0, reads_joint_marks=is_current)
+        run.commit_for("app", reader, 0, position)
+        run.step(after_s=mark_readers.CHECK_S)
+        assert writers_of_new_marks(run) == wanted
+
+
+def test_idle_tasks_repeat_their_own_marks_when_an_earlier_release_appears(start):
+    run = start(rekeying(), FIRST, SECOND)
+    for _ in range(10):
+        run.step(after_s=0.3)
+    [topic] = run.task.progress.marks.sent
+    before = run.cluster.log(topic, 0).end_offset
+    position = replace(run.position(FIRST), offset=0, reads_joint_marks=False)
+    run.commit_for("app", (topic, 1), 0, position)
+    run.step(after_s=mark_readers.CHECK_S)
+    assert [mark_in(one).writers for one in run.cluster.log(topic, 0).read(before)[0]] == [1, 2]
