@@ -225,8 +225,8 @@ class Fetcher:
             has_news = fetched.records or fetched.ends or fetched.jumps or fetched.errors
             if has_news or is_woken or now_s >= deadline_s:
                 return fetched
-            is_due = may_have_more or fetching.jumps or fetching.errors
-            is_due = is_due or any(c.error and not c.is_paused for c in self._cursors.values())
+            has_error = any(one.error and not one.is_paused for one in self._cursors.values())
+            is_due = may_have_more or fetching.jumps or fetching.errors or has_error
             wait_s = 0.0 if is_due else min(next_s, deadline_s) - now_s
 
     def _collect(self, take: Callable[[list[Cursor], Fetched[T]], None]) -> tuple[Fetched[T], bool]:
