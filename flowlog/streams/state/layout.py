@@ -173,7 +173,9 @@ class StoreLayout:
     def value_without(self, row_key: bytes, value: bytes, keys: Collection[bytes]) -> bytes | None:
         """What is left of a row that `belongs_to` these keys, once they are erased."""
         packing = self.packing_of(row_key)
-        return packing and packing.only(value, lambda key: self.partitioning_key(key) not in keys)
+        if packing is None:
+            return None
+        return packing.only(value, lambda key: self.partitioning_key(key) not in keys)
 
     def owners_in_changelog(self, keys: Collection[bytes]) -> Collection[bytes | None]:
         """`owner_of` for many rows of the changelog."""

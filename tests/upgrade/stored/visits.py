@@ -3,6 +3,7 @@
 import sys
 
 import flowlog as fl
+from flowlog.errors import FlowlogError
 
 app = fl.App("visits", partitions=2)
 clicks, views = (app.topic(name, key=str, value=int) for name in ("clicks", "views"))
@@ -37,5 +38,5 @@ if __name__ == "__main__":
         for table in tables.values():
             try:
                 list(client.changes(table, snapshot=True, timeout="60s"))
-            except fl.FlowlogError as error:
+            except FlowlogError as error:
                 print(error.code)
