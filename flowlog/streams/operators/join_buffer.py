@@ -100,6 +100,8 @@ class JoinBuffer:
         self._rewritten: dict[_Batch, None] = {}
         self._deletes: dict[bytes, int] = {}
         """For the next commit: the key in the store, and a time for the record."""
+        self._expired_in_packs = 0
+        """How many more rows than one each these deletes take."""
         self._taken: set[int] = set()
         self._taken_before_flush: set[int] = set()
         """The sequences of single rows that `take` has removed, while the store may have them."""
@@ -196,6 +198,7 @@ class JoinBuffer:
                 self._unstored_count -= len(batch.rows)
             elif batch.slot is not None:
                 self._free_slot(batch)
+                self._expired_in_packs += len(batch.rows) - 1
             else:
                 for timestamp_ms, sequence, key, _ in batch.rows:
                     self._deletes[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms
@@ -233,11 +236,11 @@ class JoinBuffer:
 
     @property
     def expired_count(self) -> int:
-        return len(self._deletes)
+        return len(self._deletes) + self._expired_in_packs
 
     @property
     def dirty_count(self) -> int:
-        return self._unstored_count + len(self.new) + len(self._rewritten) + len(self._deletes)
+        return self._unstored_count + len(self.new) + len(self._rewritten) + self.expired_count
 
     def has_work_left(self, *, packs: bool) -> bool:
         """Whether it needs another commit, even without input."""
@@ -273,6 +276,7 @@ class JoinBuffer:
                 flushed.changes.append((row_key, None))
                 flushed.changelog.append((row_key, None, timestamp_ms))
         self._deletes.clear()
+        self._expired_in_packs = 0
         self._taken_before_flush, self._taken = self._taken, set()
         self._flushed_count, self._unstored_count = self._unstored_count, 0
 

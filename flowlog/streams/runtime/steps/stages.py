@@ -21,7 +21,7 @@ from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import OperatorNode, StepContext, StoreNode, UserStateNode
+from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
 
 from .old_records import OldRecords
 
@@ -86,8 +86,7 @@ class OperatorStage:
         """The deletes of `erase` that the operator does not write itself."""
         self._row_bytes = self.operator.row_bytes(())
         self.memory_user = context.app, node.name, context.partition
-        form = node.layout.log_form if isinstance(node, StoreNode) and not is_off else None
-        self._log_form = form and form(context.stores[node.name])
+        self._log_form = None if is_off else node.log_form(context)
 
     def process(self, stream_time_ms: int) -> None:
         if (held_ms := self.held_ms) is not None:

@@ -27,7 +27,14 @@ from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import unpack_value
-from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout, row_per_key
+from flowlog.streams.state.layout import (
+    PARTITION,
+    Expiry,
+    LogForm,
+    RowKind,
+    StoreLayout,
+    row_per_key,
+)
 from flowlog.streams.state.store import Store, StoreReader
 from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.migrations import StateMigration, chained
@@ -353,6 +360,10 @@ class OperatorNode(Node):
         """Make its operator for one task."""
         raise NotImplementedError
 
+    def log_form(self, context: StepContext) -> LogForm | None:
+        """For its store in one task; see `StoreLayout.log_form`."""
+        return None
+
     @property
     def buffers(self) -> bool:
         return True
@@ -456,6 +467,10 @@ class StoreNode(OperatorNode, ABC):
     def layout(self) -> StoreLayout:
         """Its rows, for a compiled app."""
         return replace(self.declare_rows(), window_bytes=self.served_step.window_bytes)
+
+    def log_form(self, context: StepContext) -> LogForm | None:
+        make = self.layout.log_form
+        return None if make is None else make(context.stores[self.name])
 
     @property
     def knows_new_layout(self) -> bool:
