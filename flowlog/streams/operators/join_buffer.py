@@ -17,10 +17,11 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from math import inf
 from operator import attrgetter, itemgetter
 from typing import Final
@@ -198,7 +199,7 @@ class JoinBuffer:
                 self._unstored_count -= len(batch.rows)
             elif batch.slot is not None:
                 self._free_slot(batch)
-                self._expired_in_packs += len(batch.rows) - 1
+                self._expired_in_packs += max(0, len(batch.rows) - 1)
             else:
                 for timestamp_ms, sequence, key, _ in batch.rows:
                     self._deletes[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms
@@ -221,16 +222,15 @@ class JoinBuffer:
         del self._batches[:count]
         last_sequence = batches[-1].last_sequence
         after = (max(batch.last_ms for batch in batches) + 1,)
-        keys = set[bytes]()
-        for batch in batches:
-            self._batched_count -= len(batch.rows)
-            keys.update(map(_KEY, batch.rows))
-        for key in keys:
-            rows = by_key[key]
-            end = bisect_left(rows, after)
-            rows[:end] = [row for row in rows[:end] if row[1] > last_sequence]
-            if not rows:
+        counts = Counter(map(_KEY, chain.from_iterable(batch.rows for batch in batches)))
+        self._batched_count -= counts.total()
+        for key, own_count in counts.items():
+            if len(rows := by_key[key]) == own_count:
                 del by_key[key]
+            elif (end := bisect_left(rows, after)) == own_count:
+                del rows[:end]
+            else:
+                rows[:end] = [row for row in rows[:end] if row[1] > last_sequence]
 
     # Commits
 
@@ -262,7 +262,11 @@ class JoinBuffer:
         first = bisect_left(self._batches, True, key=lambda batch: not batch.is_stored)
         for batch in self._batches[first:]:
             batch.is_stored = True
-            if packs and batch.rows and _size_bytes(batch.rows) <= PACK_BYTES:
+            if (
+                packs
+                and batch.rows
+                and (len(batch.rows) > 1 or _size_bytes(batch.rows) <= PACK_BYTES)
+            ):
                 batch.slot = heappop(self._free_slots) if self._free_slots else self.pack_count
                 self.pack_count += 1
                 self._put_pack(batch, puts)

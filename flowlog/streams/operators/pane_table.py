@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from heapq import heappop, heappush
 from itertools import islice
 from math import inf
 from typing import Any
 
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry, Flushed, Update
-from flowlog.streams.windows.keys import NEW_ROWS, pack_start
+from flowlog.streams.windows.keys import NEW_ROWS, START_BYTES, pack_start
 from flowlog.streams.windows.panes import (
     CURSOR_KEY,
     PREFIX_BYTES,
@@ -35,7 +36,10 @@ class PaneTable(HoppingTable):
         self._cached: dict[bytes, dict[bytes, Entry]] = {}
         self._changed: dict[bytes, dict[bytes, Entry]] = {}
         """Both by a pane's prefix, and then by key."""
+        self._cached_count = 0
         self._stored = set(self._stored_prefixes())
+        self._by_start = sorted((one[-START_BYTES:], one) for one in self._stored)
+        """A heap of the panes that are cached or stored."""
         self._partial: set[bytes] = set(self._stored)
         """The panes of which the store has keys that are not cached."""
         self._opened = range(0)
@@ -98,7 +102,10 @@ class PaneTable(HoppingTable):
                 self._merge_into_pane(pane_prefix(level, start_ms - start_ms % width_ms), parts)
 
     def _merge_into_pane(self, prefix: bytes, parts: Sequence[Entry]) -> None:
+        if prefix not in self._cached and prefix not in self._stored:
+            heappush(self._by_start, (prefix[-START_BYTES:], prefix))
         entries, changed = self._cached.setdefault(prefix, {}), self._changed.setdefault(prefix, {})
+        self._cached_count -= len(entries)
         if prefix in self._partial and (keys := [x.key for x in parts if x.key not in entries]):
             found = self._store.get_many([prefix + key for key in keys])
             for key, stored in zip(keys, found, strict=True):
@@ -112,6 +119,7 @@ class PaneTable(HoppingTable):
             if part.timestamp_ms > entry.timestamp_ms:
                 entry.timestamp_ms = part.timestamp_ms
             changed[part.key] = entry
+        self._cached_count += len(entries)
 
     # Closing
 
@@ -163,7 +171,7 @@ class PaneTable(HoppingTable):
     # Commits
 
     def cached_count(self) -> int:
-        return super().cached_count() + sum(map(len, self._cached.values()))
+        return super().cached_count() + self._cached_count
 
     def dirty_count(self) -> int:
         return super().dirty_count() + sum(map(len, self._changed.values()))
@@ -190,10 +198,9 @@ class PaneTable(HoppingTable):
     def _drop_passed(self) -> None:
         """Forget the panes that begin before the cursor's window."""
         before = pack_start(start_of(self._cursor or b""))
-        for prefix in sorted(
-            x for x in {*self._cached, *self._stored} if x[-len(before) :] < before
-        ):
-            self._cached.pop(prefix, None)
+        while self._by_start and self._by_start[0][0] < before:
+            _, prefix = heappop(self._by_start)
+            self._cached_count -= len(self._cached.pop(prefix, ()))
             self._changed.pop(prefix, None)
             self._partial.discard(prefix)
             if prefix in self._stored:
@@ -204,6 +211,7 @@ class PaneTable(HoppingTable):
         if self.cached_count() > self.cache_entries:
             self._partial = set(self._stored)
             self._cached = {prefix: dict(entries) for prefix, entries in self._changed.items()}
+            self._cached_count = sum(map(len, self._cached.values()))
         super().written(stream_time_ms)
         left = self.step_rows + self._flushed_count
         while self._passed and left:
