@@ -18,13 +18,16 @@ from flowlog.broker.background_tasks import attempt, retrying
 from flowlog.broker.connection import Connection
 from flowlog.broker.node import Node
 from flowlog.broker.request_memory import RequestMemory
+from flowlog.broker.storage.files.environment import DISK_ERRORS
 from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.storage.recovery_point import NextPoint
 from flowlog.errors import KafkaError
 
 logger = logging.getLogger(__name__)
 
 HOUR_MS: Final = 3600 * 1000
 FLUSH_CHECK_MS: Final = 1000
+POINT_INTERVAL_MS: Final = 10_000
 NOTE_INTERVAL_MS: Final = 1000
 FILES_CHECKED_AT_ONCE: Final = 200
 MEMORY_CHECK_MS: Final = 1000
@@ -67,6 +70,7 @@ class Housekeeping:
             (NOTE_INTERVAL_MS, self._check_files),
             (FLUSH_CHECK_MS, self._flush_by_time),
             (FLUSH_CHECK_MS, self._flush_sealed),
+            (POINT_INTERVAL_MS, self.move_recovery_points),
             (FLUSH_CHECK_MS, self._check_stalled_flushes),
             (MEMORY_CHECK_MS, self._free_request_memory),
             (MEMORY_CHECK_MS, self._free_deleted_logs),
@@ -166,6 +170,36 @@ class Housekeeping:
                     logger.debug("%s", error)  # Deleted meanwhile: there is nothing to flush.
         if was_flushed:
             await self._checkpoint()
+
+    async def move_recovery_points(self) -> None:
+        """Flush the logs that have many new batches, so that crash recovery can skip those too."""
+        logs = [one.log for one in self._node.partitions.local_replicas()]
+        points: dict[PartitionLog, NextPoint | None] = {}
+        try:
+            for log in logs:
+                if log.point_file.is_due(log):
+                    points[log] = await self._write_point(log)
+            if any(points.values()):
+                await self._checkpoint()
+            for log, point in points.items():
+                if point is not None and not log.is_closed:
+                    log.point_file.publish(log, point)
+                    await checkpoint()  # requests go first
+        finally:
+            for log in points:
+                log.point_file.tidy()
+
+    async def _write_point(self, log: PartitionLog) -> NextPoint | None:
+        """A failure costs only time at the next start. A failed flush is reported by the flusher."""
+        try:
+            if (taken := log.point_file.take(log)) is None:
+                return None
+            await self._node.group_commit.flush(log)
+            await to_thread.run_sync(log.point_file.write, taken[1])
+        except (*DISK_ERRORS, KafkaError) as error:
+            logger.debug("%s gets no new recovery point: %s", log.name, error)
+            return None
+        return taken[0]
 
     async def _check_stalled_flushes(self) -> None:
         """Log them. If the metadata is out of date because of one, send clients to other brokers."""

@@ -10,11 +10,13 @@ from __future__ import annotations
 import logging
 from contextlib import aclosing
 from dataclasses import dataclass
+from typing import Final
 
 import anyio
 from anyio.lowlevel import checkpoint
 
 from flowlog.base.clock import Clock
+from flowlog.broker.admin.topics import OFFSETS_TOPIC
 from flowlog.broker.background_tasks import changing
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
@@ -27,6 +29,13 @@ from flowlog.errors import KafkaError, StorageError
 from .cleaner_process import CleanerProcess, CleaningFailedError
 
 logger = logging.getLogger(__name__)
+
+OFFSETS_MARKERS_KEPT_MS: Final = 60_000
+"""How long the offsets topic keeps the marker of a transaction that has no records left.
+
+A coordinator loads every marker, and a day has 864,000 of a worker's. A replica that is out of sync
+holds back their removal.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +77,11 @@ class LogCleaner:
 
     async def clean_all(self) -> None:
         """Clean every log that is due, each at most once, unless a backup holds them."""
-        done: set[PartitionLog] = set()
-        while not self._node.backups.holds and (chosen := await self._choose(done)) is not None:
-            done.add(chosen.log)
+        for partition in await self._due_partitions():
+            if self._node.backups.holds:
+                return
+            if (chosen := self._candidate(partition)) is None:
+                continue
             try:
                 await self._clean(chosen)
                 self._failed.pop(chosen.log, None)
@@ -78,17 +89,22 @@ class LogCleaner:
                 if not (chosen.log.is_closed or chosen.is_truncated):  # Else its files are gone.
                     self._log_failure(chosen.log, str(error))
 
-    async def _choose(self, done: set[PartitionLog]) -> _Candidate | None:
-        best: _Candidate | None = None
+    async def _due_partitions(self) -> list[Partition | Followed]:
+        """The dirtiest first. One search serves a whole round, however many logs are due."""
+        due: list[tuple[DirtyRange, Partition | Followed]] = []
         for partition in self._node.partitions.local_replicas():
-            log = partition.log
-            if log in done or not log.config.is_compacted or log.has_remote_part:
-                continue
-            dirty = self._due_range(partition)
-            if dirty is not None and (best is None or _need(dirty) > _need(best.dirty)):
-                best = _Candidate(log, dirty, log.flusher.generation)
-            await checkpoint()  # requests go first
-        return best
+            if partition.log.config.is_compacted:
+                if (found := self._candidate(partition)) is not None:
+                    due.append((found.dirty, partition))
+                await checkpoint()  # requests go first
+        return [one for _, one in sorted(due, key=lambda pair: _need(pair[0]), reverse=True)]
+
+    def _candidate(self, partition: Partition | Followed) -> _Candidate | None:
+        log = partition.log
+        if not log.config.is_compacted or log.has_remote_part:
+            return None
+        dirty = self._due_range(partition)
+        return None if dirty is None else _Candidate(log, dirty, log.flusher.generation)
 
     def _due_range(self, partition: Partition | Followed) -> DirtyRange | None:
         log = partition.log
@@ -119,6 +135,7 @@ class LogCleaner:
             map_bytes=self._map_bytes,
             bytes_per_second=self._bytes_per_second,
             keeps_expired=not self._node.partitions.are_all_in_sync(log),
+            markers_kept_ms=OFFSETS_MARKERS_KEPT_MS if log.topic == OFFSETS_TOPIC else None,
         )
         before_bytes = after_bytes = 0
         cleaned_to = log.cleaned_to

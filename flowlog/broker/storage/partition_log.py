@@ -67,6 +67,7 @@ from .lost_segments import ClosedSegment, encode_closed
 from .producer_snapshots import SnapshotStore, aborted_of, ensure_snapshot, rebuild_producers
 from .producer_state import CachedBatch, ProducerStateTable
 from .record_reading import NeedsThreadError, conform_in_thread, conform_inline, in_thread
+from .recovery_point import RecoveryPointFile
 from .segment_policy import Reason, SegmentFacts, deletable, must_roll
 
 BATCH_BYTES_MAX: Final = 2**31 - 1
@@ -193,6 +194,7 @@ class PartitionLog:
         self.errors = LogErrors(self.name, environment.health)
         self.reader = LogReader(self)
         self.flusher = LogFlusher(self, flushed)
+        self.point_file = RecoveryPointFile(environment.files, directory)
         self._health = environment.health
         self._free_space = environment.free_space
         self.was_full = False
@@ -780,6 +782,7 @@ class PartitionLog:
         Otherwise, after a crash, recovery would trust unflushed bytes or find a log that ends
         before it starts.
         """
+        self.point_file.discard_above(end_offset)
         self.flusher.lower(end_offset)
         self.cleaned_to = min(self.cleaned_to, end_offset)
         self.checkpointed_high_watermark = min(self.checkpointed_high_watermark, end_offset)

@@ -200,13 +200,15 @@ def rebuild_producers(
     *,
     now_ms: int,
     on_aborted: OnAborted | None = None,
+    known: tuple[int, ProducerStateTable] | None = None,
 ) -> ProducerStateTable:
     """Rebuild producer state from the newest snapshot by replaying the batches after it.
 
     Every snapshot in `store` must lie at or below the log's end. `on_aborted` is called with each
-    transaction whose abort was replayed, and the segment that holds its marker.
+    transaction whose abort was replayed, and the segment that holds its marker. `known`: an offset
+    and the state there, to start from in place of a snapshot.
     """
-    snapshot_offset, table = store.newest(now_ms)
+    snapshot_offset, table = known or store.newest(now_ms)
     for segment in segments:
         if segment.next_offset > snapshot_offset and segment.size_bytes:
             aborted = replay_segment(

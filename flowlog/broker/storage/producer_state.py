@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -88,7 +88,7 @@ class UnstableTransactions:
         del self._ended[: bisect_left(self._ended, high_watermark, key=_last_offset)]
         self._find_first()
 
-    def adopt_ended(self, others: UnstableTransactions, *, end_offset: int) -> None:
+    def adopt_ended(self, others: Iterable[CompletedTransaction], *, end_offset: int) -> None:
         """After truncation to `end_offset` and replay, take the uncommitted markers below that
         offset from `others`; all other markers count as committed.
         """

@@ -3,7 +3,8 @@
 After a clean stop nothing is scanned: names and sizes, the last segment's indexes and the newest
 producer snapshot suffice. After a crash everything from the recovery point on is read again, batch
 by batch with checksums, and indexes, leader epochs and producer state are rebuilt from the valid
-batches.
+batches. The segment of the recovery point is read from its start, unless `recovery_point.py` has kept
+what is known of it.
 
 A torn tail with no valid batch after it is truncated if it was not flushed. All other damage stays
 in place: reads of its offsets fail, the batches around it are served, and appends continue after
@@ -32,6 +33,7 @@ from flowlog.broker.storage.files.names import (
     LOG,
     LOST,
     OFFSET_INDEX,
+    RECOVERY_POINT,
     REMOTE_PART,
     SEGMENT_SUFFIXES,
     TRANSACTION_INDEX,
@@ -65,6 +67,7 @@ from .log_flusher import Flushed
 from .partition_log import NEVER_CLEAN, PartitionLog
 from .producer_snapshots import SnapshotStore, rebuild_producers
 from .producer_state import ProducerStateTable
+from .recovery_point import RecoveryPoint, RecoveryPointFile
 from .written_logs import NOT_KNOWN, WrittenLog
 
 logger = logging.getLogger(__name__)
@@ -112,6 +115,9 @@ class LogRecovery:
         self._is_new = False
         self._rescanned: list[LogSegment] = []
         """Rescanned segments, whose transaction indexes are rebuilt like their other indexes."""
+        self._point_file = RecoveryPointFile(environment.files, directory)
+        self._point: RecoveryPoint | None = None
+        """Once the segments are loaded: where the scan began, if not at the start of a segment."""
 
     def open(self, identity: PartitionMetadata) -> PartitionLog:
         """Open the log, truncating any tail that a crash left torn.
@@ -126,6 +132,7 @@ class LogRecovery:
         self._lost = self._find_lost(names)
         self._remove_leftovers(names)
         self._epochs = self._read_epochs(names)
+        self._point = self._point_file.read() if RECOVERY_POINT in names else None
         segments = self._load_segments(names)
         end_offset = segments.active.next_offset
         first_offset = segments[0].base_offset
@@ -135,6 +142,7 @@ class LogRecovery:
         else:
             log_start_offset = max(log_start_offset, first_offset)
         self._check_end(end_offset, log_start_offset)
+        self._point_file.discard_above(min(end_offset, self._checkpointed.recovery_point))
         if end_offset < log_start_offset:
             segments = self._start_over(segments, log_start_offset)
             end_offset = log_start_offset
@@ -163,6 +171,7 @@ class LogRecovery:
             now_ms=self._now_ms,
             clean_end_offset=end_offset if self._is_clean or self._is_new else NEVER_CLEAN,
         )
+        log.point_file = self._point_file
         for segment in segments:
             exists = segment.is_sealed and not segment.lost_bytes
             if exists and segment.next_offset >= recovery_point and not self._is_clean:
@@ -272,6 +281,7 @@ class LogRecovery:
         )
         if not logs:
             self._is_new = True
+            self._discard_point()
             start = self._checkpointed.log_start_offset
             return SegmentList([LogSegment.create(self._directory, start, self._environment)])
         segments = [self._segment(base, entry, is_last=base == logs[-1][0]) for base, entry in logs]
@@ -288,7 +298,11 @@ class LogRecovery:
             segment.next_offset = following.base_offset
             segment.finish_scan()
             self._report_lost(segment)
-        if not (self._is_clean and self._load_last(segments)):
+        if self._point is not None and not any(map(self._point.fits, segments)):
+            self._discard_point()
+        if self._is_clean and self._load_last(segments):
+            self._point = None
+        else:
             self._is_clean = False
             segments = self._recover(segments)
         return SegmentList(segments)
@@ -377,7 +391,7 @@ class LogRecovery:
         good = [s for s in segments[:-1] if s.next_offset < good_to]
         unverified = segments[len(good) :]
         ends = [segment.base_offset for segment in unverified[1:]]
-        self._epochs.truncate_from_end(unverified[0].base_offset)
+        self._epochs.truncate_from_end(self._choose_scan_start(unverified[0], good_to))
         epochs = ScannedEpochs(self._epochs)
         scans = [
             self._scan(segment, epochs, end_offset)
@@ -397,6 +411,19 @@ class LogRecovery:
             self._join(scan, following.segment.base_offset)
         return good + [scan.segment for scan in scans[:-1]] + self._end_log(scans[-1], spare)
 
+    def _choose_scan_start(self, first: LogSegment, good_to: int) -> int:
+        """The offset at which the scan begins. A log that has changed since a clean stop is suspect."""
+        point = self._point
+        is_usable = point is not None and point.base_offset == first.base_offset
+        if point is not None and is_usable and point.end_offset <= good_to and not self._was_closed:
+            return point.end_offset
+        self._discard_point()
+        return first.base_offset
+
+    def _discard_point(self) -> None:
+        self._point_file.discard_above(-1)
+        self._point = None
+
     def _scan(
         self, segment: LogSegment, epochs: ScannedEpochs, end_offset: int | None
     ) -> SegmentScan:
@@ -409,7 +436,8 @@ class LogRecovery:
             flushed_to=self._flushed_to,
             epochs=epochs,
         )
-        scan.run()
+        point = self._point
+        scan.run(point.scan_start() if point and point.base_offset == segment.base_offset else None)
         return scan
 
     def _is_lost(self, scan: SegmentScan) -> bool:
@@ -516,6 +544,7 @@ class LogRecovery:
 
     def _start_over(self, segments: SegmentList, log_start_offset: int) -> SegmentList:
         """Reset a log that ends before its start offset; its records were already deleted."""
+        self._discard_point()
         for segment in reversed(list(segments)):
             segment.remove()
         self._is_clean = False
@@ -529,9 +558,14 @@ class LogRecovery:
         self, snapshots: SnapshotStore, segments: SegmentList
     ) -> ProducerStateTable:
         """Rebuild producer state. Raises StorageError if flushed records are damaged."""
+        known = None
+        if (point := self._point) is not None:
+            known = point.end_offset, point.producer_state(self._now_ms)
+            for entry in point.aborted:
+                self._note_aborted(self._rescanned[0], entry)
         try:
             producers = rebuild_producers(
-                snapshots, segments, now_ms=self._now_ms, on_aborted=self._note_aborted
+                snapshots, segments, now_ms=self._now_ms, on_aborted=self._note_aborted, known=known
             )
         except CorruptBatchError as error:
             raise self._damaged(error) from error

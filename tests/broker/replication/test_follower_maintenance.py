@@ -57,7 +57,8 @@ async def test_a_follower_compacts_up_to_the_last_stable_offset(
 ) -> None:
     node, followed = following(LogConfig(cleanup_policy=frozenset({"compact"})))
     followed.advance(high_watermark)
-    chosen = await LogCleaner(node, ManualClock())._choose(set())
+    cleaner = LogCleaner(node, ManualClock())
+    [chosen] = map(cleaner._candidate, await cleaner._due_partitions())
     assert chosen is not None
     assert (chosen.log, chosen.dirty.first_uncleanable_offset) == (followed.log, stable)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.records.builder import build_batch
 from flowlog.records.markers import ControlType, EndTransactionMarker
@@ -29,6 +30,15 @@ def abort(log: PartitionLog, producer_id: int = 7) -> None:
     append(log, 1, **producer, base_sequence=0, is_transactional=True)
     marker = EndTransactionMarker(ControlType.ABORT, 0)
     log.append_marker(marker, **producer, transaction_version=1, leader_epoch=0, now_ms=1)
+
+
+def move_recovery_point(directory: LogDirectory, log: PartitionLog) -> None:
+    """Take the steps of `Housekeeping.move_recovery_points`, whether or not a point is due."""
+    if (taken := log.point_file.take(log)) is not None:
+        log.flush()
+        log.point_file.write(taken[1])
+        directory.write_checkpoints()
+        log.point_file.publish(log, taken[0])
 
 
 @contextmanager

@@ -44,6 +44,8 @@ from flowlog.records.record import Record, iter_records
 from tests.broker.storage.conftest import is_refused
 from tests.fakes.files import MemoryFiles
 
+from .small_logs import move_recovery_point
+
 TOPIC_ID = uuid.UUID(int=9)
 NOW_MS = 1_700_000_000_000
 CONFIG = LogConfig(
@@ -148,6 +150,12 @@ class LogUnderCrashes(RuleBasedStateMachine):
     @rule()
     def checkpoint(self) -> None:
         self.directory.write_checkpoints()
+
+    @precondition(lambda self: self.log.segments.active.size_bytes)
+    @rule()
+    def move_recovery_point(self) -> None:
+        move_recovery_point(self.directory, self.log)
+        self.flushed_offset = max(self.flushed_offset, self.log.recovery_point)
 
     @precondition(lambda self: self.log.segments.active.size_bytes)
     @rule()

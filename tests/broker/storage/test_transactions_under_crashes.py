@@ -50,6 +50,7 @@ from flowlog.records.record import Record
 from tests.fakes.files import MemoryFiles
 
 from .committed import committed_records
+from .small_logs import move_recovery_point
 
 TOPIC_ID = uuid.UUID(int=9)
 NOW_MS = 1_700_000_000_000
@@ -195,6 +196,11 @@ class TransactionsUnderCrashes(RuleBasedStateMachine):
         self.log.flush()
         if writes_checkpoints:
             self.directory.write_checkpoints()
+
+    @precondition(lambda self: self.log.segments.active.size_bytes)
+    @rule()
+    def move_recovery_point(self) -> None:
+        move_recovery_point(self.directory, self.log)
 
     @precondition(lambda self: self.log.segments.active.size_bytes)
     @rule()

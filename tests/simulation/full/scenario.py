@@ -8,7 +8,10 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
+from unittest.mock import patch
 
+from flowlog.broker.maintenance import housekeeping
+from flowlog.broker.storage import recovery_point
 from flowlog.wire import messages
 from tests.fakes.simulated_cluster import PORT, Backup, SimulatedBroker, simulated_cluster
 from tests.fakes.simulation import Process, World
@@ -41,6 +44,8 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> int:
         properties["metadata.log.max.record.bytes.between.snapshots"] = "4096"
     with (
         logs_of(world, is_verbose=is_verbose),
+        patch.multiple(recovery_point, DUE_BATCHES=4, DUE_BYTES=1),  # These logs are short.
+        patch.object(housekeeping, "POINT_INTERVAL_MS", 2_000),
         simulated_cluster(world, properties, count=world.random.choice((3, 3, 4))) as brokers,
     ):
         Scenario(world, brokers, syncs=syncs).run()

@@ -97,6 +97,10 @@ class BatchCleaner:
             return self._rewritten(batch, records, list(walk_records(records)), gets_horizon=True)
         return None if self._has_expired(batch) else batch.encoded
 
+    def _kept_ms(self, batch: RecordBatchView) -> int:
+        kept_ms, markers_ms = self._job.delete_retention_ms, self._job.markers_kept_ms
+        return min(kept_ms, markers_ms) if batch.is_control and markers_ms is not None else kept_ms
+
     def _has_expired(self, batch: RecordBatchView) -> bool:
         """Whether the batch's marker or tombstones may be removed."""
         is_due = batch.has_delete_horizon and batch.base_timestamp_ms <= self._job.now_ms
@@ -153,7 +157,7 @@ class BatchCleaner:
         attributes, base_ms = batch.attributes, batch.base_timestamp_ms
         if gets_horizon:
             attributes |= DELETE_HORIZON_BIT
-            base_ms = self._job.now_ms + self._job.delete_retention_ms
+            base_ms = self._job.now_ms + self._kept_ms(batch)
         shift_ms = batch.base_timestamp_ms - base_ms
         body = bytearray()
         for record in kept:

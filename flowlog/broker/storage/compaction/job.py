@@ -32,6 +32,7 @@ class CleaningJob(msgspec.Struct, frozen=True):
         bytes_per_second: of reading and writing together; 0 is unlimited.
         keeps_expired: keep tombstones and markers beyond their delete horizon. A replica that is
             out of sync needs them, or it would serve deleted keys and aborted records.
+        markers_kept_ms: for markers, a limit below `delete_retention_ms`.
     """
 
     directory: str
@@ -50,6 +51,7 @@ class CleaningJob(msgspec.Struct, frozen=True):
     markers_only: frozenset[tuple[int, int]] = frozenset()
     bytes_per_second: int = 0
     keeps_expired: bool = False
+    markers_kept_ms: int | None = None
 
     @property
     def keys_max(self) -> int:

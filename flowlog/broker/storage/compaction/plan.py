@@ -69,6 +69,7 @@ def plan_cleaning(
     map_bytes: int,
     bytes_per_second: int,
     keeps_expired: bool = False,
+    markers_kept_ms: int | None = None,
 ) -> CleaningJob:
     """Build the cleaner's job. The log must be flushed to the end of the dirty range and the
     recovery point checkpointed: recovery treats a gap above that point as data loss.
@@ -105,6 +106,7 @@ def plan_cleaning(
         ),
         bytes_per_second=bytes_per_second,
         keeps_expired=keeps_expired,
+        markers_kept_ms=markers_kept_ms,
     )
 
 

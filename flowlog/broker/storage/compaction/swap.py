@@ -61,6 +61,7 @@ def swap_in(log: PartitionLog, group: CleanedGroup, *, is_stale: bool = False) -
 
 def _swap(log: PartitionLog, old: list[LogSegment], group: CleanedGroup) -> LogSegment:
     """Swap the files and return the new segment."""
+    log.point_file.discard_below(old[-1].next_offset)
     log.before_removal(log)
     files = log.environment.files
     path = old[0].path

@@ -16,6 +16,8 @@ LOST: Final = ".lost"
 SEGMENT_SUFFIXES: Final = (LOG, OFFSET_INDEX, TIME_INDEX, TRANSACTION_INDEX, LOST)
 EPOCH_CHECKPOINT: Final = "leader-epoch-checkpoint"
 PARTITION_METADATA: Final = "partition.metadata"
+RECOVERY_POINT: Final = "recovery-point"
+"""See `recovery_point.py`."""
 REMOTE_PART: Final = "remote-part"
 """An empty file: the log begins in remote storage, before its first segment."""
 CLUSTER_ID: Final = "cluster.id"

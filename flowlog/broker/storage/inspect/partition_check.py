@@ -20,6 +20,7 @@ from flowlog.broker.storage.files.names import (
     PARTITION_METADATA,
     PRODUCER_SNAPSHOT,
     QUORUM_STATE,
+    RECOVERY_POINT,
     REMOTE_PART,
     SEGMENT_SUFFIXES,
     SWAP,
@@ -98,6 +99,8 @@ class PartitionCheck:
             elif parsed is not None and parsed[1] in SEGMENT_SUFFIXES:
                 if parsed[0] not in bases and not self._known.is_in_use:
                     yield Finding(path, None, "belongs to no segment")
+            elif name == RECOVERY_POINT:
+                continue  # A start ignores it unless it fits.
             elif name.endswith(CUT):
                 continue  # Kept for manual inspection.
             elif name.endswith(METADATA_SNAPSHOT) or name.startswith(

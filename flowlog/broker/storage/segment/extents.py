@@ -87,6 +87,12 @@ class RecentBatches:
         position = self.positions[bisect_right(self.ends, offset)]
         return position, self.positions[-1] - position
 
+    def count_from(self, offset: int) -> int | None:
+        """How many batches there are from this offset on; None if they are not all recent."""
+        if offset < self.start_offset:
+            return None
+        return len(self.ends) - bisect_right(self.ends, offset)
+
     def position_of(self, offset: int) -> int:
         """Where the batch that holds `offset` starts; the end if none does."""
         return self.positions[bisect_right(self.ends, offset)]

@@ -28,7 +28,7 @@ from .batch_scan import Located, walk_headers
 from .damage import DamagedRange
 from .extents import CheckedExtents, RecentBatches
 from .index import RELATIVE_OFFSET_MAX, CorruptIndexError, OffsetIndex, TimeIndex
-from .survey import SegmentSurvey
+from .survey import ScanStart, SegmentSurvey
 
 
 class LogSegment:
@@ -260,11 +260,16 @@ class LogSegment:
         survey.run(self.log)
         survey.finish()
 
-    def write_indexes(self) -> None:
-        """Write the index files; not synced."""
+    def complete_indexes(self) -> tuple[OffsetIndex, TimeIndex]:
+        """The indexes as they are stored: the time index ends with the largest timestamp."""
         offset_index, time_index = self.indexes()
         if self._largest is not None and self._largest[0] != NO_TIMESTAMP:
             time_index.maybe_append(*self._largest)
+        return offset_index, time_index
+
+    def write_indexes(self) -> None:
+        """Write the index files; not synced."""
+        offset_index, time_index = self.complete_indexes()
         files = self._environment.files
         write_file(files, self.path(OFFSET_INDEX), offset_index.encode())
         write_file(files, self.path(TIME_INDEX), time_index.encode())
@@ -337,13 +342,14 @@ class LogSegment:
         if self.first_timestamp_ms is None:
             self.first_timestamp_ms = header.max_timestamp_ms
 
-    def start_scan(self) -> None:
-        """Reset the segment's state; `note_scanned` rebuilds it batch by batch."""
-        self.next_offset, self.size_bytes = self.base_offset, 0
+    def start_scan(self, start: ScanStart) -> None:
+        """Reset the segment's state to `start`; `note_scanned` rebuilds the rest batch by batch."""
+        self.next_offset, self.size_bytes = start.next_offset, start.position
         self.checked.clear()
         self.damaged = []
         self.first_timestamp_ms = None
-        self.adopt_indexes(OffsetIndex(self.base_offset), TimeIndex(self.base_offset))
+        self.first_batch_timestamp()
+        self.adopt_indexes(start.offset_index, start.time_index)
 
     def finish_scan(self) -> None:
         """The end is known: batches before it are found by index, appends continue from it."""

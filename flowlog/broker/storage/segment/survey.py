@@ -9,7 +9,7 @@ accepted once the next batch agrees with it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from flowlog.broker.storage.epoch_cache import LeaderEpochCache
 from flowlog.broker.storage.files.file_system import Readable
@@ -18,10 +18,19 @@ from flowlog.records.batch import CorruptBatchError
 
 from .batch_scan import Located, scan_batches
 from .damage import DamagedRange
-from .index import RELATIVE_OFFSET_MAX
+from .index import RELATIVE_OFFSET_MAX, OffsetIndex, TimeIndex
 
 if TYPE_CHECKING:
     from .segment import LogSegment
+
+
+class ScanStart(NamedTuple):
+    """Where a scan begins, and the indexes of the batches before that."""
+
+    position: int
+    next_offset: int
+    offset_index: OffsetIndex
+    time_index: TimeIndex
 
 
 class ScannedEpochs:
@@ -71,6 +80,7 @@ class SegmentScan:
         self._flushed_to = flushed_to
         self._index_interval_bytes = index_interval_bytes
         self._epochs = epochs
+        self._start_position = 0
         self._held: Located | None = None
         self._damaged_from: int | None = None
         """The start of the current damage, while no valid batch has been accepted after it."""
@@ -84,19 +94,22 @@ class SegmentScan:
         """Whether the end of the file is damaged: no good batch follows."""
         return self._damaged_from is not None
 
-    def run(self) -> None:
+    def run(self, start: ScanStart | None = None) -> None:
         """Record the segment's valid batches and the damage between them.
 
         The segment then ends after the last valid batch; `keep_tail` extends it to the end of the
-        file. The file is not modified.
+        file. The file is not modified. Batches before `start` are left to be checked by their readers.
         """
-        self.segment.start_scan()
-        position: int | None = 0
+        base_offset = self.segment.base_offset
+        start = start or ScanStart(0, base_offset, OffsetIndex(base_offset), TimeIndex(base_offset))
+        self.segment.start_scan(start)
+        self._start_position = start.position
+        position: int | None = start.position
         while position is not None:
             position = self._take_from(position)
         self._take_held()
         self.segment.finish_scan()
-        self.segment.checked.add(0, self.segment.size_bytes, self.segment.next_offset)
+        self.segment.checked.add(start.position, self.segment.size_bytes, self.segment.next_offset)
 
     def mark_end(self) -> None:
         """Append an invalid byte to record that the file's last offsets are missing.
@@ -125,7 +138,7 @@ class SegmentScan:
             )
         segment.size_bytes, segment.next_offset = self.size_bytes, end_offset
         segment.finish_scan()
-        segment.checked.add(0, segment.size_bytes, end_offset)
+        segment.checked.add(self._start_position, segment.size_bytes, end_offset)
 
     def _take_from(self, position: int) -> int | None:
         """Accept valid batches from `position`; return where to resume after damage, or None."""
