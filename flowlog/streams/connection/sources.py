@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from math import inf
 from typing import Any, NamedTuple
 
@@ -25,6 +26,7 @@ from .feed_guard import FeedGuard
 from .feeds import Chunk
 from .following import Batch, Offsets
 from .records import Record
+from .repeats import Repeats
 
 
 class TopicRecords:
@@ -107,6 +109,7 @@ class TableChanges:
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
         self._read: Offsets = {}
+        self._repeats = Repeats(self.topic, lambda parts: connection.offsets(parts, "now"))
 
     def start(self, connection: Connection) -> Start:
         if self._guard:
@@ -128,8 +131,10 @@ class TableChanges:
         records = [record for record in batch.records if self._is_row(record.key)]
         if records and self._guard:
             self._guard.check_types()
+        self._repeats.note(batch)
         if self._rows is None:
-            return Chunk(records, batch.offsets)
+            self._repeats.look_up_ends()
+            return Chunk(list(filterfalse(self._repeats.is_repeat, records)), batch.offsets)
         for record in records:
             if record.value is None:
                 self._rows.pop((record.partition, record.key), None)
@@ -138,6 +143,7 @@ class TableChanges:
         self._read |= batch.offsets
         if any(self._read[part] < end for part, end in self._ends.items()):
             return None
+        self._repeats.look_up_ends()
         rows, self._rows = self._rows, None
         return Chunk(list(rows.values()), self._read)
 

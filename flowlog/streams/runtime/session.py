@@ -173,6 +173,7 @@ class Session:
             options.counters,
             ErasedKeys(topology, topics.ids),
             cache(lambda topic: EventSecrets(links.admin, topic).find),
+            has_transactions=bool(links.output.transactional_id),
         )
         check = StateCheck(
             around, topics.find_definition, topics.cluster_id, settings.option, topics.definition

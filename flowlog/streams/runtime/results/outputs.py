@@ -29,6 +29,7 @@ class Outputs:
         self._partitions: dict[str, list[int]] = {}
         """For topics with a partitioner, the partition of each row."""
         self._pinned: dict[tuple[str, int], list[ChangelogRow]] = {}
+        self._with_headers: list[tuple[str, int, Sequence[OutRow], Callable[[], None]]] = []
         self._signatures: dict[str, bytes] = {}
         self._quiet_since_s: dict[str, float] = {}
 
@@ -71,6 +72,12 @@ class Outputs:
         if rows:
             self._pinned.setdefault((topic, partition), []).extend(rows)
 
+    def add_with_headers(
+        self, topic: str, partition: int, rows: Sequence[OutRow], on_refused: Callable[[], None]
+    ) -> None:
+        """Rows for one partition, after all those of `add_to`. Only the last one is essential."""
+        self._with_headers.append((topic, partition, rows, on_refused))
+
     def sign(self, topic: str, signature: bytes) -> None:
         """Append this signature to every value written to a repartition topic."""
         self._signatures[topic] = signature
@@ -99,6 +106,12 @@ class Outputs:
         for (topic, partition), changes in self._pinned.items():
             sender.send_to(topic, partition, changes)
         self._pinned.clear()
+        for topic, partition, last_rows, on_refused in self._with_headers:
+            for error, row in sender.send(topic, last_rows, partition):
+                if row[0] == last_rows[-1][0]:
+                    raise error
+                on_refused()
+        self._with_headers.clear()
         for topic, one in refused:
             self._refuse(topic, one)
         if refused:

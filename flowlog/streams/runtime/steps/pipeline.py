@@ -81,6 +81,9 @@ class Pipeline:
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._written_changelogs: set[str] = set()
+        for name in stores:
+            if rewrite := around.rewrites.get((name, partition)):
+                rewrite.cancel()  # Its last rows may have been rolled back.
         self.is_migrating = False
         """While it is, no operator runs: it could not read its store."""
         self.migrated: dict[str, Flushed] = {}
@@ -276,8 +279,15 @@ class Pipeline:
         self._flushed[name] = flushed
         if flushed.changelog:
             self._written_changelogs.add(name)
-            flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
-            self.outputs.add_to(self.changelog_of(name), self.id.partition, flushed.changelog)
+            topic, partition = self.changelog_of(name), self.id.partition
+            rewrite = self._around.rewrites.get((name, partition))
+            repeated = rewrite.step(flushed.changelog, self._around.wall_clock()) if rewrite else []
+            if rewrite and (repeated or rewrite.headers):
+                repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, rewrite.headers, None))
+                self.outputs.add_with_headers(topic, partition, repeated, rewrite.cancel)
+            else:
+                flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
+            self.outputs.add_to(topic, partition, flushed.changelog)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""

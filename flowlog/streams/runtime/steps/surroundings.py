@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from flowlog.streams.operators.sealed_events import Keyring
 from flowlog.streams.runtime.calls.call_pool import CallPool
@@ -15,6 +15,7 @@ from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.topology.topology import Topology
 
 from .pulse import Pulse
+from .rewrite import Rewrite
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,10 @@ class Surroundings:
     erased: ErasedKeys
     secrets: Callable[[str], Callable[[bytes, int], bytes]]
     """Returns the `Keyring.find` for a topic of secrets."""
+    has_transactions: bool = False
+    """Without them, a worker that has lost its task could write old rows again over newer ones."""
+    rewrites: dict[tuple[str, int], Rewrite] = field(default_factory=dict)
+    """By store and partition. They outlast a rollback, which makes the tasks anew."""
 
     def keyring(self, aggregate: str, topic: str) -> Keyring:
         """For the decider of an erasable aggregate."""

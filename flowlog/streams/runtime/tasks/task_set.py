@@ -20,6 +20,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed, TopicPart
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
+from flowlog.streams.runtime.steps.rewrite import Rewrite
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.indexing import attach_indexes
@@ -254,6 +255,7 @@ class TaskSet:
                 raise job.error
             self.restored_count += job.restored_count
             self.counters.restored += job.restored_count
+            self._begin_rewrites(job)
             try:
                 ready.append(self._run(job.task_id, restoring.start))
             except StateError:
@@ -263,6 +265,16 @@ class TaskSet:
                 continue  # Its offsets are older than its stores. The next poll revokes it.
             del self._restoring[job.task_id]
         return ready
+
+    def _begin_rewrites(self, job: RestoreJob) -> None:
+        around, partition = self._around, job.task_id.partition
+        for one in job.stores if around.has_transactions else ():
+            around.rewrites.pop((one.node.name, partition), None)
+            if one.store.position().changelog_id:
+                start_offset = job.start_offsets.get(one.changelog, 0)
+                around.rewrites[one.node.name, partition] = Rewrite(
+                    one.store, one.node.layout, partition, start_offset, around.wall_clock()
+                )
 
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
         """Resume or create a task, or return the restore job that must run first."""
