@@ -89,6 +89,11 @@ class Program:
                 raise self.failure(f"it did not {what} within {deadline_s} s")
             time.sleep(_ASK_EVERY_S)
 
+    def check_running(self) -> None:
+        """Raises ProgramFailedError if the program has ended."""
+        if (code := self._process.poll()) is not None:
+            raise self.failure(f"it ended with code {code}")
+
     def failure(self, text: str) -> ProgramFailedError:
         """An error that shows what the program wrote last."""
         self._errors.seek(0)
