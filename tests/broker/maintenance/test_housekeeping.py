@@ -303,6 +303,27 @@ async def test_full_segments_are_flushed_and_their_end_is_noted(
                 await anyio.sleep(0.02)
 
 
+async def test_a_busy_log_gets_a_recovery_point_inside_its_segment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flowlog.broker.maintenance.housekeeping.POINT_INTERVAL_MS", 20)
+    async with (
+        Broker(data_dir=tmp_path) as broker,
+        await RawClient.connect(broker.bootstrap) as client,
+    ):
+        await create(client, "a")
+        for _ in range(256):
+            await produce(client, "a", bytes(100), 1_700_000_000_000)
+        with anyio.fail_after(DEADLINE_SECONDS):
+            while not await anyio.to_thread.run_sync(has_point, tmp_path):  # noqa: ASYNC110
+                await anyio.sleep(0.02)
+        assert recovery_point(tmp_path) == 256
+
+
+def has_point(data_dir: Path) -> bool:
+    return any(data_dir.glob("*/recovery-point"))
+
+
 def recovery_point(data_dir: Path) -> int:
     """Of the only topic, as the disk has it; the metadata log has an id of its own."""
     offsets = read_offsets(OsFiles(), str(data_dir), RECOVERY_POINTS) or {}

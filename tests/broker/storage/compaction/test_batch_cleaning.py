@@ -57,7 +57,10 @@ def test_what_is_left_of_a_batch_keeps_its_times_and_the_largest_of_them(
     assert (cleaned.base_offset, cleaned.last_offset) == (0, 2)
 
 
-def test_a_marker_expires_only_after_its_records_are_gone() -> None:
+@pytest.mark.parametrize("markers_kept_ms", [None, 5])
+def test_a_marker_expires_only_after_its_records_are_gone(markers_kept_ms: int | None) -> None:
+    job = replace(JOB, markers_kept_ms=markers_kept_ms)
+    kept_ms = markers_kept_ms or JOB.delete_retention_ms
     producer = {"producer_id": 7, "producer_epoch": 0}
     record = Record(b"k", b"v", (), 1)
     data = build_batch([record], base_sequence=0, is_transactional=True, **producer)
@@ -71,13 +74,13 @@ def test_a_marker_expires_only_after_its_records_are_gone() -> None:
     offsets.finish()
 
     def clean(now_ms: int, *batches: bytes) -> list[bytes]:
-        cleaner = BatchCleaner(replace(JOB, now_ms=now_ms), offsets, AbortedData(()))
+        cleaner = BatchCleaner(replace(job, now_ms=now_ms), offsets, AbortedData(()))
         return [bytes(new) for old in batches if (new := cleaner.clean(RecordBatchView(old)))]
 
     assert clean(0, data, marker) == [data, marker]
     [expiring] = clean(0, marker)
-    assert clean(JOB.delete_retention_ms - 1, expiring) == [expiring]
-    assert clean(JOB.delete_retention_ms, expiring) == []
+    assert clean(kept_ms - 1, expiring) == [expiring]
+    assert clean(kept_ms, expiring) == []
 
 
 def test_a_tombstone_gets_a_delete_horizon_and_goes_when_it_is_reached() -> None:
