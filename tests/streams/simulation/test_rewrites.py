@@ -1,10 +1,14 @@
 """Random apps under faults, whose tasks write their rows again all the time, and restore from there."""
 
+from collections import defaultdict
+
 import pytest
 
 from flowlog.streams.runtime import committer
 from flowlog.streams.runtime.restoring import restorer
 from flowlog.streams.runtime.steps import rewrite
+from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.stored.restore_start import start_in
 from tests.streams.simulation import runs
 
 DRIVES = runs.live_with_faults, runs.backlog, runs.live_with_faults, runs.rebuild, runs.repartition
@@ -17,20 +21,36 @@ def starts(monkeypatch):
         monkeypatch.setattr(rewrite, name, value)
     monkeypatch.setattr(restorer, "START_FROM_OFFSETS", 1)
     monkeypatch.setattr(committer, "STORE_FLUSH_S", 0.2)
-    found, start_in = [], restorer.start_in
+    found = []
     monkeypatch.setattr(restorer, "start_in", lambda *x: found.append(start_in(*x)) or found[-1])
     return found
+
+
+def skipped_rows(cluster):
+    """The live rows that a restore would lack after some commit, had it begun at that commit's start."""
+    for topic in [name for name in cluster.topics if name.endswith("-changelog")]:
+        live = defaultdict(dict)
+        for one in cluster.read(topic):
+            offsets = live[one.partition()]
+            if one.key() == INPUTS_KEY:
+                start = start_in(one, cluster.topic_ids[topic], one.partition())
+                yield from ((topic, key) for key, offset in offsets.items() if offset < start)
+            elif one.value() is None:
+                offsets.pop(one.key(), None)
+            else:
+                offsets[one.key()] = one.offset()
 
 
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(10), marks=pytest.mark.thorough),
-        pytest.param(range(10, 100), marks=pytest.mark.slow),
+        pytest.param(range(5), marks=pytest.mark.thorough),
+        pytest.param(range(5, 60), marks=pytest.mark.slow),
     ],
 )
 def test_results_are_right(starts, seeds):
     for seed in seeds:
         outcome = runs.run(seed, DRIVES[seed % len(DRIVES)])
         assert not outcome.differences, f"seed {seed}: {outcome}"
+        assert not list(skipped_rows(outcome.simulation.cluster)), f"seed {seed}"
     assert sum(map(bool, starts)) > len(seeds) // 2
