@@ -5,7 +5,7 @@ from collections import defaultdict
 import pytest
 
 from flowlog.streams.runtime import committer
-from flowlog.streams.runtime.restoring import restorer
+from flowlog.streams.runtime.restoring import restorer, standbys, start_search
 from flowlog.streams.runtime.steps import rewrite
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.restore_start import start_in
@@ -19,10 +19,11 @@ def starts(monkeypatch):
     """The restore starts that were found."""
     for name, value in {"SLACK_BYTES": 0, "PAUSE_MS": 0, "STEP_ROWS": 3}.items():
         monkeypatch.setattr(rewrite, name, value)
-    monkeypatch.setattr(restorer, "START_FROM_OFFSETS", 1)
+    monkeypatch.setattr(start_search, "OFFSETS_MIN", 1)
     monkeypatch.setattr(committer, "STORE_FLUSH_S", 0.2)
     found = []
-    monkeypatch.setattr(restorer, "start_in", lambda *x: found.append(start_in(*x)) or found[-1])
+    for module in restorer, standbys:
+        monkeypatch.setattr(module, "start_in", lambda *x: found.append(start_in(*x)) or found[-1])
     return found
 
 

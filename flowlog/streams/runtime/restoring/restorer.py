@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -17,10 +17,12 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin, TopicPart, Transport, Work
 from flowlog.streams.refusals import input_missing
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import INPUTS_KEY, Restoring, start_over, start_over_if_stale
+from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
 from flowlog.streams.stored.restore_start import start_in
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
+
+from .start_search import last_commits
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 
@@ -30,8 +32,6 @@ THROTTLED_RECORDS: Final = 1_000  # no other thread runs while the client makes 
 THROTTLED_SLEEP_RATIO: Final = 4.0  # a restore's ratio of sleep to work while tasks are busy
 IN_ORDER: Final = 0.9
 MANY_RECORDS: Final = 50_000  # bulk load threshold; a bulk load reopens the store twice
-START_FROM_OFFSETS: Final = 2_000  # a shorter changelog is not searched for its restore start
-TAILS: Final = (16, 4_096, 262_144)  # how far back to look for the last commit, in turn
 _RETRY_PAUSE_S: Final = 0.2
 
 
@@ -159,46 +159,15 @@ class Restorer:
     def _find_starts(
         self, jobs: Sequence[RestoreJob], ranges: dict[Partition, OffsetRange]
     ) -> Work:
-        """Read the restore start from each changelog's last commit. Aborted records may follow it."""
-        left = {
-            (item.changelog.topic, item.changelog.number): (job, item)
-            for job in jobs
-            for item in job.stores
-            if ranges[item.changelog].record_count >= START_FROM_OFFSETS
-        }
-        for count in TAILS:
-            tails = {part: ranges[item.changelog] for part, (_, item) in left.items()}
-            tails = {p: OffsetRange(max(r.start, r.end - count), r.end) for p, r in tails.items()}
-            last = yield from self._last_commits(
-                tails, lambda part: left[part][0].cancelled.is_set()
-            )
-            for part, message in last.items():
-                job, item = left.pop(part)
-                changelog_id = item.store.position().changelog_id
-                job.start_offsets[item.changelog] = start_in(message, changelog_id, part[1])
-
-    def _last_commits(
-        self, tails: dict[TopicPart, OffsetRange], is_cancelled: Callable[[TopicPart], bool]
-    ) -> Generator[float, None, dict[TopicPart, Any]]:
-        """The last record that ends a commit in each range. It does not wait for an open transaction."""
-        last: dict[TopicPart, Any] = {}
-        if not tails:
-            return last
-        with closing(self._admin.open_reader(is_strict=True)) as reader:
-            reader.assign({part: tail.start for part, tail in tails.items()})
-            while tails:
-                polled = reader.poll(POLL_S, limit=BATCH_RECORDS)
-                for part, tail in list(tails.items()):
-                    messages = polled.batches.get(part, [])
-                    for one in messages:
-                        if one.key() == INPUTS_KEY and one.offset() < tail.end:
-                            last[part] = one
-                    is_read = bool(messages) and messages[-1].offset() + 1 >= tail.end
-                    if is_read or part in polled.ends or is_cancelled(part):
-                        reader.unassign(part)
-                        del tails[part]
-                yield 0
-        return last
+        owners = {item.changelog: (job, item.store) for job in jobs for item in job.stores}
+        found = yield from last_commits(
+            self._admin,
+            {part: ranges[part] for part in owners},
+            lambda part: owners[part][0].cancelled.is_set(),
+        )
+        for part, message in found.items():
+            job, store = owners[part]
+            job.start_offsets[part] = start_in(message, store.position().changelog_id, part.number)
 
     def _read(self, running: dict[TopicPart, _Running]) -> Work:
         with closing(self._admin.open_reader(is_strict=True)) as reader:

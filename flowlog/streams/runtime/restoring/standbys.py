@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
@@ -30,12 +30,14 @@ from flowlog.streams.ports import (
     Work,
 )
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import Restoring, start_over_if_stale
+from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.stored.restore_start import start_in
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .next_tasks import NextTasks
+from .start_search import last_commits
 
 log: Final = logging.getLogger("flowlog.streams.standby")
 
@@ -169,7 +171,7 @@ class Standbys:
                 while not self._is_closed:
                     if self._clock.monotonic_s() >= self._next_poll_s:
                         self._next_poll_s = self._clock.monotonic_s() + POLL_INTERVAL_S
-                        self._refresh(reader)
+                        yield from self._refresh(reader)
                     if not (self._next_tasks or self._expected or self._standbys):
                         return
                     if self._by_changelog:
@@ -180,7 +182,7 @@ class Standbys:
             self.has_failed = True
             log.exception("%s: the standby thread failed; standbys are no longer updated", app)
 
-    def _refresh(self, reader: PartitionReader) -> None:
+    def _refresh(self, reader: PartitionReader) -> Work:
         """Open and close standbys to match the current assignment."""
         try:
             positions = self._admin.positions(self._topology.app)
@@ -192,7 +194,7 @@ class Standbys:
         if inherited is None and not expected:
             return
         tasks = {*(inherited or ()), *expected}
-        new = self._openable(tasks)
+        new = yield from self._openable(tasks)
         with self._lock:  # A task that starts from now on waits in `take`, and gets its standby.
             wanted = self._stores_of([task for task in tasks if not self._is_running(task)])
             awaited = self._stores_of(expected)
@@ -201,7 +203,7 @@ class Standbys:
                 self._standbys.pop(key).store.close()
             for (name, partition), node in wanted.items():
                 if (name, partition) in new:
-                    self._open(node, partition)
+                    self._open(node, partition, new[name, partition])
                 if (name, partition) in awaited and (name, partition) not in self._standbys:
                     self.has_failed = True
                     break  # Each further one might wait for another process, too.
@@ -228,8 +230,11 @@ class Standbys:
             for node in self._topology.sub_topologies[task.sub_topology].stores
         }
 
-    def _openable(self, tasks: set[TaskId]) -> list[tuple[str, int]]:
-        """The stores without a standby, unless that would skip deleted records of their changelog."""
+    def _openable(self, tasks: set[TaskId]) -> Generator[float, None, dict[tuple[str, int], Any]]:
+        """The stores without a standby, unless that would skip deleted records of their changelog.
+
+        Each has the record that ended its last commit, or None.
+        """
         topology = self._topology
         parts = {
             key: Partition(topology.changelog_of(node), key[1])
@@ -238,11 +243,18 @@ class Standbys:
         }
         try:
             ranges = self._admin.offset_ranges(list(parts.values())) if parts else {}
+            idle = self._stores_of([task for task in tasks if not self._is_running(task)])
+            searched = {part: ranges[part] for key, part in parts.items() if key in idle}
+            last = yield from last_commits(self._admin, searched, lambda _: self._is_closed)
         except FlowlogError as error:
             log.debug("cannot read the offsets of the changelogs: %s", error)
-            return []
+            return {}
         accepted = topology.accepted_missing
-        return [key for key, one in parts.items() if not ranges[one].start or one.topic in accepted]
+        return {
+            key: last.get(one)
+            for key, one in parts.items()
+            if not ranges[one].start or one.topic in accepted
+        }
 
     def _follow_migration(self, *, is_running: bool) -> None:
         if self._is_migrating and not is_running and (keys := dict(self._by_changelog)):
@@ -251,7 +263,7 @@ class Standbys:
                     standby.migrated_offset = end
         self._is_migrating = is_running
 
-    def _open(self, node: StoreNode, partition: int) -> None:
+    def _open(self, node: StoreNode, partition: int, last_commit: Any) -> None:
         try:
             store = self._open_standby(node, partition)
         except StateError as error:
@@ -259,8 +271,12 @@ class Standbys:
             log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
         start_over_if_stale(store, node.name, self._clock.now_ms())
+        changelog_id = store.position().changelog_id
+        first = 0 if last_commit is None else start_in(last_commit, changelog_id, partition)
+        if first > store.position().changelog_offset:
+            start_over(store, self._clock.now_ms())  # It would miss the deletes in between.
         restoring = Restoring(node, store, store.position().stream_time_ms)
-        offset = store.position().changelog_offset
+        offset = max(store.position().changelog_offset, first)
         self._standbys[node.name, partition] = _Standby(store, restoring, offset)
 
     def _assign(self, reader: PartitionReader) -> None:

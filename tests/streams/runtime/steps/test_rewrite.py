@@ -16,7 +16,7 @@ from flowlog.streams.connection.following import Batch
 from flowlog.streams.connection.sources import TableChanges
 from flowlog.streams.control.resources.changelog_reading import changelog_messages
 from flowlog.streams.runtime import committer
-from flowlog.streams.runtime.restoring import restorer
+from flowlog.streams.runtime.restoring import restorer, start_search
 from flowlog.streams.runtime.steps import rewrite
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.layout import Expiry, row_per_key
@@ -32,7 +32,7 @@ LATER_MS = rewrite.PAUSE_MS
 def eager(monkeypatch):
     for name, value in {"SLACK_BYTES": 3_000, "PAUSE_MS": 0, "STEP_ROWS": 2}.items():
         monkeypatch.setattr(rewrite, name, value)
-    monkeypatch.setattr(restorer, "START_FROM_OFFSETS", 1)
+    monkeypatch.setattr(start_search, "OFFSETS_MIN", 1)
     monkeypatch.setattr(committer, "STORE_FLUSH_S", 0)
 
 
