@@ -122,6 +122,10 @@ class TableChanges:
             self._guard.check_version()
 
     def take(self, batch: Batch) -> Chunk | None:
+        self._repeats.note(batch)
+        if self._rows is None:
+            self._repeats.look_up_ends()
+            batch = Batch(list(filterfalse(self._repeats.is_repeat, batch.records)), batch.offsets)
         if batch.offsets.keys() - self._ends.keys() or any(map(self._is_new_split, batch.records)):
             raise FlowlogError(
                 f"the rows of table {self._node.name} have moved to other partitions",
@@ -131,10 +135,8 @@ class TableChanges:
         records = [record for record in batch.records if self._is_row(record.key)]
         if records and self._guard:
             self._guard.check_types()
-        self._repeats.note(batch)
         if self._rows is None:
-            self._repeats.look_up_ends()
-            return Chunk(list(filterfalse(self._repeats.is_repeat, records)), batch.offsets)
+            return Chunk(records, batch.offsets)
         for record in records:
             if record.value is None:
                 self._rows.pop((record.partition, record.key), None)

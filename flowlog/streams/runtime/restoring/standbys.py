@@ -243,9 +243,7 @@ class Standbys:
         }
         try:
             ranges = self._admin.offset_ranges(list(parts.values())) if parts else {}
-            idle = self._stores_of([task for task in tasks if not self._is_running(task)])
-            searched = {part: ranges[part] for key, part in parts.items() if key in idle}
-            last = yield from last_commits(self._admin, searched, lambda _: self._is_closed)
+            last = yield from last_commits(self._admin, ranges, lambda _: self._is_closed)
         except FlowlogError as error:
             log.debug("cannot read the offsets of the changelogs: %s", error)
             return {}
