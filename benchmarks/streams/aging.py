@@ -110,6 +110,8 @@ class Changelog(AgingLog):
                 changes.append((one.key, one.value, one.timestamp_ms))
                 stored = None if one.value is None else pack_value(one.timestamp_ms, one.value)
                 rows[node.layout.row_key_of_changelog(one.key or b"")] = stored
+        if node.layout.log_form is not None:
+            node.layout.log_form(self.store).read(rows)
         self.store.write(rows.items(), StorePosition(log.log_end_offset, changelog_id=topic_id))
         self.live_bytes = sum(len(key) + len(value) for key, value in self.store.scan(b"", None))
         self._rewrite = Rewrite(self.store, node.layout, log.partition, 0, now_ms)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from dataclasses import replace
 from itertools import filterfalse
 from math import inf
 from typing import Any, NamedTuple
@@ -20,6 +22,8 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.keys import split_span_store_key, split_store_key
 from flowlog.streams.windows.kinds import SpanWindow
+from flowlog.streams.windows.pane_records import PaneRecords
+from flowlog.streams.windows.session_log import SessionRecords
 
 from .connection import Connection, Start
 from .feed_guard import FeedGuard
@@ -33,7 +37,7 @@ class TopicRecords:
     """See `Source`."""
 
     behind_max_ms = inf
-    is_made_by_worker = False
+    is_made_by_worker = is_all_news = False
 
     def __init__(self, topic: Topic[Any, Any], start: Time, now_ms: int) -> None:
         """Raises ConfigError if `start` cannot be read."""
@@ -89,6 +93,7 @@ class TableChanges:
 
     behind_max_ms: float = STALE_AFTER_MS
     is_made_by_worker = True
+    is_all_news = False
 
     def __init__(
         self,
@@ -106,6 +111,13 @@ class TableChanges:
         self._window = window_of(node)
         self._layout = node.layout
         self._after = after
+        self._sessions = SessionRecords() if node.layout.log_form else None
+        stages = (one for part in connection.topology.sub_topologies for one in part.stages)
+        self._delay_ms = max((one.delay_ms or 0 for one in stages if one.node is node), default=0)
+        self._panes: dict[int, PaneRecords] | None = None
+        # Another program's code may differ from the worker's in its indexes.
+        if (panes := node.panes) and (node.uses_panes if is_in_worker else node.can_use_panes):
+            self._panes = defaultdict(lambda: PaneRecords(panes, self._delay_ms))
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
         self._read: Offsets = {}
@@ -115,7 +127,7 @@ class TableChanges:
         if self._guard:
             self._guard.check_start()
         self._ends = self._after or connection.offsets(connection.partitions([self.topic]), "now")
-        return self._after or "now" if self._rows is None else "earliest"
+        return self._after or "now" if self._rows is None and self._panes is None else "earliest"
 
     def check(self) -> None:
         if self._guard:
@@ -132,7 +144,7 @@ class TableChanges:
                 code="FEED_OVERTAKEN",
                 hint="start again with a snapshot, once the app runs",
             )
-        records = [record for record in batch.records if self._is_row(record.key)]
+        records = [one for one in self._windows_in(batch) if self._is_row(one.key)]
         if records and self._guard:
             self._guard.check_types()
         if self._rows is None:
@@ -181,6 +193,45 @@ class TableChanges:
                 hint="a producer wrote something else there; the feed goes on with the next row",
             ) from error
         return key if change.window is None else Windowed(key, *change.window), value
+
+    def _windows_in(self, batch: Batch) -> list[ReceivedRecord]:
+        """See `PaneRecords`. A snapshot merges its windows only once, at its end."""
+        if self._panes is None:
+            return self._by_end(batch.records)
+        found: list[ReceivedRecord] = []
+        for one in batch.records:
+            part = Partition(one.topic, one.partition)
+            is_later = one.offset >= self._ends[part] or (self.is_all_news and self._rows is None)
+            if one.key == INPUTS_KEY:
+                found += self._merged(one.partition, one.offset) if is_later else ()
+            elif one.key is not None:
+                is_news = is_later or self._rows is not None
+                self._panes[one.partition].add(
+                    one.key, one.value, one.timestamp_ms, is_news=is_news
+                )
+        for part, offset in batch.offsets.items() if self._rows is not None else ():
+            if self._read.get(part, -1) < self._ends[part] <= offset:
+                found += self._merged(part.number, offset - 1)
+        return found
+
+    def _merged(self, partition: int, offset: int) -> list[ReceivedRecord]:
+        assert self._panes is not None, self.topic
+        rows = self._panes[partition].take()
+        return [
+            ReceivedRecord(self.topic, partition, offset, ms, key, value) for key, value, ms in rows
+        ]
+
+    def _by_end(self, records: list[ReceivedRecord]) -> list[ReceivedRecord]:
+        """See `SessionRecords`. A closed session may still be merged for one more gap."""
+        if (sessions := self._sessions) is None or self._window is None:
+            return records
+        if self._rows is None:
+            sessions.forget_closed(2 * self._window.wait_ms + self._delay_ms)
+        return [
+            replace(one, key=key, value=value)
+            for one in records
+            for key, value, _ in sessions.of(one.partition, (one.key, one.value, one.timestamp_ms))
+        ]
 
     def _is_new_split(self, record: ReceivedRecord) -> bool:
         is_split = bool(record.headers) and SPLIT_HEADER in dict(record.headers)

@@ -8,7 +8,8 @@ from flowlog.streams.runtime import committer
 from flowlog.streams.runtime.restoring import restorer, standbys, start_search
 from flowlog.streams.runtime.steps import rewrite
 from flowlog.streams.stored.changelog import INPUTS_KEY
-from flowlog.streams.stored.restore_start import start_in
+from flowlog.streams.stored.restore_start import REPEAT_HEADER, start_in
+from flowlog.streams.windows.keys import NEW_ROWS
 from tests.streams.simulation import runs
 
 DRIVES = runs.live_with_faults, runs.backlog, runs.live_with_faults, runs.rebuild, runs.repartition
@@ -42,6 +43,20 @@ def skipped_rows(cluster):
                 offsets[one.key()] = one.offset()
 
 
+def wrong_repeats(cluster):
+    """The repeated rows that differ from their key's last record, but for a session's previous end."""
+    for topic in [name for name in cluster.topics if name.endswith("-changelog")]:
+        latest = {}
+        for one in cluster.read(topic):
+            key, value = (one.partition(), one.key()), one.value()
+            if value and one.key()[-16:-8] == NEW_ROWS:
+                value = value[:2] + value[10:]
+            row = value, one.timestamp()[1]
+            if REPEAT_HEADER in dict(one.headers() or ()) and latest.get(key) != row:
+                yield topic, key, latest.get(key), row
+            latest[key] = row
+
+
 @pytest.mark.parametrize(
     "seeds",
     [
@@ -54,4 +69,5 @@ def test_results_are_right(starts, seeds):
         outcome = runs.run(seed, DRIVES[seed % len(DRIVES)])
         assert not outcome.differences, f"seed {seed}: {outcome}"
         assert not list(skipped_rows(outcome.simulation.cluster)), f"seed {seed}"
+        assert not list(wrong_repeats(outcome.simulation.cluster)), f"seed {seed}"
     assert sum(map(bool, starts)) > len(seeds) // 2

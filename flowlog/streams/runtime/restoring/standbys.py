@@ -30,7 +30,12 @@ from flowlog.streams.ports import (
     Work,
 )
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import Restoring, start_over, start_over_if_stale
+from flowlog.streams.stored.changelog import (
+    Restoring,
+    start_over,
+    start_over_if_misread,
+    start_over_if_stale,
+)
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.restore_start import start_in
 from flowlog.streams.topology.nodes import StoreNode
@@ -268,6 +273,7 @@ class Standbys:
             # For example, two workers share a folder: the active store is already there.
             log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
+        start_over_if_misread(store, node, self._clock.now_ms())
         start_over_if_stale(store, node.name, self._clock.now_ms())
         changelog_id = store.position().changelog_id
         first = 0 if last_commit is None else start_in(last_commit, changelog_id, partition)

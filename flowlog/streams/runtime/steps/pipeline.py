@@ -86,6 +86,8 @@ class Pipeline:
                 rewrite.cancel()  # Its last rows may have been rolled back.
         self.is_migrating = False
         """While it is, no operator runs: it could not read its store."""
+        self.is_converting = False
+        """Likewise, while a store gives up its panes."""
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._flushed: dict[str, Flushed] = {}
@@ -100,7 +102,7 @@ class Pipeline:
         }
         self.operator_stages = list(self._operators)
         self.is_expiring = False
-        """Whether a step had expired rows left at the last commit."""
+        """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
         self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.takes_columns = False
@@ -261,9 +263,11 @@ class Pipeline:
 
         Returns False if it has to wait for async calls; call it again then.
         """
-        if self.is_migrating:
+        if self.is_migrating or self.is_converting:
             while self.migrated:
-                self._add_flushed(*self.migrated.popitem(), inputs)
+                name, flushed = self.migrated.popitem()
+                next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
+                self._add_flushed(name, flushed, inputs)
             return True
         first, self._flush_at = self._flush_at or 0, None
         for at, stage in enumerate(self._in_order[first:], first):
@@ -300,15 +304,23 @@ class Pipeline:
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
-            if not self.is_migrating:
-                stage.written(self._around.memory)
-        self.is_expiring = any(one.operator.is_expiring for one in self.operator_stages)
+            if not (self.is_migrating or self.is_converting):
+                stage.written(self._around.memory, self._shrink)
+        self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
         if self.writer.traces is not None:
             self.writer.traces.committed()
+
+    def _shrink(self) -> None:
+        self.is_expiring = True
+
+    def release_memory(self) -> None:
+        """The task has ended."""
+        for stage in self.operator_stages:
+            self._around.memory.release(stage.memory_user)
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""

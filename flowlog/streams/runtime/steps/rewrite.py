@@ -82,11 +82,14 @@ class Rewrite:
             self._measure(rows)
             return []
         self._is_written = self._cursor is None
-        changed, key_of = {row[0] for row in changes}, self._layout.changelog_key
-        logged = ((key_of(key), *unpack_value(stored)) for key, stored in rows)
-        return [
-            (key, value, ms, _REPEATED, None) for key, ms, value in logged if key not in changed
-        ]
+        changed, records = {row[0] for row in changes}, self._records_of(rows)
+        return [(*record, _REPEATED, None) for record in records if record[0] not in changed]
+
+    def _records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
+        if self._layout.log_form is not None:
+            return self._layout.log_form(self._store).records_of(rows)
+        unpacked = ((key, *unpack_value(stored)) for key, stored in rows)
+        return [(self._layout.changelog_key(key), value, at_ms) for key, at_ms, value in unpacked]
 
     def cancel(self) -> None:
         """Call it if rows of a step were not committed."""

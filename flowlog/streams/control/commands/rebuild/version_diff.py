@@ -14,7 +14,11 @@ from flowlog.client.bounded import stable_ranges
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.resources.changelog_pair import ChangelogPair
-from flowlog.streams.control.resources.changelog_reading import changelog_messages, row_messages
+from flowlog.streams.control.resources.changelog_reading import (
+    changelog_messages,
+    logged_rows,
+    row_messages,
+)
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.records import Windowed
@@ -23,6 +27,9 @@ from flowlog.streams.stored.versions import FailedStep, HeldCut, Step, Versions
 from flowlog.streams.topology.names import application_id, changelog_topic
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.keys import UNREADABLE, changelog_key_of_store, store_key_of_changelog
+from flowlog.streams.windows.panes import CURSOR_KEY
+from flowlog.streams.windows.session_log import SessionRecords
 
 SAMPLES: Final = 3
 _SAMPLE_CHARACTERS: Final = 500
@@ -50,7 +57,10 @@ class DiffSample:
 
 @dataclass(frozen=True, slots=True)
 class TableDiff:
-    """`not_compared`: rows that were written after the cut, and whose history is compacted."""
+    """`not_compared`: rows that were written after the cut, and whose history is compacted.
+
+    The panes that differ count there too, in place of their open windows.
+    """
 
     table: str
     added: int
@@ -129,7 +139,7 @@ def _ends(cut: HeldCut, topic: str) -> Mapping[Partition, int]:
     return {Partition(topic, n): end for n, end in enumerate(cut.ends.get(topic, ()))}
 
 
-def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes]:
+def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes | None]:
     """The keys that compaction may have removed before the cut, because they came again after it.
 
     Each commit writes `INPUTS_KEY`. While one is left before the cut, compaction has not passed it.
@@ -138,7 +148,9 @@ def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes]:
         before = changelog_messages(admin, {part: OffsetRange(0, end)})
         if end and all(one.key() != INPUTS_KEY for one in before):
             later = {part: OffsetRange(end, stable_ranges(admin, [part])[part].end)}
-            yield from (one.key() for one in row_messages(admin, later))
+            yield from (
+                key for key, _, _ in logged_rows(row_messages(admin, later), SessionRecords())
+            )
 
 
 def _compare(
@@ -146,7 +158,12 @@ def _compare(
 ) -> TableDiff:
     counts, samples = Counter[RowChange](), list[DiffSample]()
     prefix = node.stored_key(b"") if node else b""
+    cursor_key = changelog_key_of_store(CURSOR_KEY)
+    cursor = min((one[len(UNREADABLE) :] for one in pair.values_of(cursor_key)), default=None)
     for row in pair.differences():
+        if cursor and row.key != INPUTS_KEY and store_key_of_changelog(row.key) >= cursor:
+            unknown += row.key != cursor_key and row.old != row.new
+            continue
         old, new = _result(node, row.old), _result(node, row.new)
         if old == new or row.key == INPUTS_KEY or not row.key.startswith(prefix):
             continue
