@@ -49,7 +49,7 @@ def wrong_repeats(cluster):
         latest = {}
         for one in cluster.read(topic):
             key, value = (one.partition(), one.key()), one.value()
-            if value and one.key()[-16:-8] == NEW_ROWS:
+            if value and (one.key() or b"")[-16:-8] == NEW_ROWS:
                 value = value[:2] + value[10:]
             row = value, one.timestamp()[1]
             if REPEAT_HEADER in dict(one.headers() or ()) and latest.get(key) != row:
