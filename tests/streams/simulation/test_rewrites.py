@@ -1,15 +1,18 @@
 """Random apps under faults, whose tasks write their rows again all the time, and restore from there."""
 
 from collections import defaultdict
+from contextlib import closing
 
 import pytest
 
+import flowlog as fl
 from flowlog.streams.runtime import committer
 from flowlog.streams.runtime.restoring import restorer, standbys, start_search
 from flowlog.streams.runtime.steps import rewrite
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.restore_start import REPEAT_HEADER, start_in
 from flowlog.streams.windows.keys import NEW_ROWS
+from flowlog.testing.workers import WorkerSimulation
 from tests.streams.simulation import runs
 
 DRIVES = runs.live_with_faults, runs.backlog, runs.live_with_faults, runs.rebuild, runs.repartition
@@ -71,3 +74,29 @@ def test_results_are_right(starts, seeds):
         assert not list(skipped_rows(outcome.simulation.cluster)), f"seed {seed}"
         assert not list(wrong_repeats(outcome.simulation.cluster)), f"seed {seed}"
     assert sum(map(bool, starts)) > len(seeds) // 2
+
+
+@pytest.mark.thorough
+def test_sessions_panes_and_packed_joins_are_written_again_in_their_own_forms(starts):
+    app = fl.App("forms", partitions=1)
+    left, right = (app.topic(name, key=str, value=int) for name in ("left", "right"))
+    left.count(name="visits", window=fl.session("20s", grace="1s"))
+    left.count(name="hops", window=fl.hopping("40s", every="2s", grace="1s"), emit="close")
+
+    @app.join(left, right, within="10s", to="pairs")
+    def pairs(one: int, other: int) -> int:
+        return one + other
+
+    with closing(WorkerSimulation(app, 1)) as simulation:
+        simulation.start_workers(1)
+        simulation.settle()
+        for number in range(200):
+            row = b"%d" % simulation.random.randrange(12), b"1", 10**12 + number * 700, None, None
+            simulation.write("left" if number % 4 else "right", row)
+            simulation.run_for(0.15)
+        cluster = simulation.cluster
+        assert (list(skipped_rows(cluster)), list(wrong_repeats(cluster))) == ([], [])
+        for table in "visits", "hops", "pairs":
+            records = cluster.read(f"forms-{table}-changelog")
+            keys = [one.key() for one in records if REPEAT_HEADER in dict(one.headers() or ())]
+            assert [key for key in keys if NEW_ROWS in key or table == "pairs"], table
