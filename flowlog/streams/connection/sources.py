@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from dataclasses import replace
+from itertools import filterfalse
 from math import inf
 from typing import Any, NamedTuple
 
@@ -29,6 +30,7 @@ from .feed_guard import FeedGuard
 from .feeds import Chunk
 from .following import Batch, Offsets
 from .records import Record
+from .repeats import Repeats
 
 
 class TopicRecords:
@@ -119,6 +121,7 @@ class TableChanges:
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
         self._read: Offsets = {}
+        self._repeats = Repeats(self.topic, lambda parts: connection.offsets(parts, "now"))
 
     def start(self, connection: Connection) -> Start:
         if self._guard:
@@ -131,6 +134,10 @@ class TableChanges:
             self._guard.check_version()
 
     def take(self, batch: Batch) -> Chunk | None:
+        self._repeats.note(batch)
+        if self._rows is None:
+            self._repeats.look_up_ends()
+            batch = Batch(list(filterfalse(self._repeats.is_repeat, batch.records)), batch.offsets)
         if batch.offsets.keys() - self._ends.keys() or any(map(self._is_new_split, batch.records)):
             raise FlowlogError(
                 f"the rows of table {self._node.name} have moved to other partitions",
@@ -150,6 +157,7 @@ class TableChanges:
         self._read |= batch.offsets
         if any(self._read[part] < end for part, end in self._ends.items()):
             return None
+        self._repeats.look_up_ends()
         rows, self._rows = self._rows, None
         return Chunk(list(rows.values()), self._read)
 

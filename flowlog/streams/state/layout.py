@@ -5,12 +5,12 @@ Repartitioning, erasure, migration and restore know a store only by this declara
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final, NamedTuple, Protocol
 
-from .entry import Flushed, unpack_value
+from .entry import ChangelogRow, Flushed, unpack_value
 from .store import Store, prefix_end
 
 
@@ -105,6 +105,10 @@ class LogForm(Protocol):
 
     def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
         """Change what a commit writes. Unless the form `is_allowed`, some rows give it up."""
+        ...
+
+    def records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
+        """The records that stand for these stored rows in the changelog."""
         ...
 
     def read(self, rows: dict[bytes, bytes | None]) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections import OrderedDict, defaultdict
+from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
@@ -117,6 +118,18 @@ class SessionLog:
                 flushed.changes.append((at, stored))
                 flushed.changelog.append((span_changelog_key_of_store(at), state, end_ms))
         self.has_rows = bool(names)
+
+    def records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
+        ends = self._ends_of([_name_of(at) for at, _ in rows if at < NEW_ROWS])
+        records: list[ChangelogRow] = []
+        for at, stored in rows:
+            time_ms, state = unpack_value(stored)
+            if at < NEW_ROWS and ends.get(name := _name_of(at)) == at[:START_BYTES]:
+                value, end_ms = UNREADABLE + _NO_END + state, int.from_bytes(at[:START_BYTES])
+                records.append((span_changelog_key_of_store(name), value, end_ms))
+            elif not at.startswith(NEW_ROWS):
+                records.append((span_changelog_key_of_store(at), state, time_ms))
+        return records
 
     def read(self, rows: dict[bytes, bytes | None]) -> None:
         named = {name: stored for name, stored in rows.items() if name.startswith(NEW_ROWS)}

@@ -23,8 +23,11 @@ from flowlog.streams.stored.changelog import (
     start_over_if_misread,
     start_over_if_stale,
 )
+from flowlog.streams.stored.restore_start import start_in
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
+
+from .start_search import last_commits
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 
@@ -56,6 +59,8 @@ class RestoreJob:
     stores: list[StoreToRestore]
     restored_count: int = 0
     remaining_count: int = 0
+    start_offsets: dict[Partition, int] = field(default_factory=dict)
+    """Of the changelogs that name one; see `restore_start`."""
     error: Exception | None = None
     cancelled: threading.Event = field(default_factory=threading.Event)
     finished: threading.Event = field(default_factory=threading.Event)
@@ -136,6 +141,7 @@ class Restorer:
         started_s = self._clock.monotonic_s()
         ranges = yield from self._ranges(jobs)
         jobs = [job for job in jobs if not job.cancelled.is_set() and job.claim()]
+        yield from self._find_starts(jobs, ranges)
         running: dict[TopicPart, _Running] = {}
         for job in jobs:
             for item in job.stores:
@@ -154,6 +160,19 @@ class Restorer:
         count = sum(job.restored_count for job in jobs)
         if count and seconds:
             log.info("restored %d records in %.2f s (%.0f/s)", count, seconds, count / seconds)
+
+    def _find_starts(
+        self, jobs: Sequence[RestoreJob], ranges: dict[Partition, OffsetRange]
+    ) -> Work:
+        owners = {item.changelog: (job, item.store) for job in jobs for item in job.stores}
+        found = yield from last_commits(
+            self._admin,
+            {part: ranges[part] for part in owners},
+            lambda part: owners[part][0].cancelled.is_set(),
+        )
+        for part, message in found.items():
+            job, store = owners[part]
+            job.start_offsets[part] = start_in(message, store.position().changelog_id, part.number)
 
     def _read(self, running: dict[TopicPart, _Running]) -> Work:
         with closing(self._admin.open_reader(is_strict=True)) as reader:
@@ -193,7 +212,10 @@ class _Running:
             start_over(item.store, self._started_ms)
         elif missing_count > 1:  # A commit writes at least two rows, so one is its marker.
             start_over_if_stale(item.store, item.node.name, self._started_ms)
-        if log_range.start > item.store.position().changelog_offset:
+        first_offset = job.start_offsets.get(item.changelog, 0)
+        if first_offset > item.store.position().changelog_offset:
+            start_over(item.store, self._started_ms)  # It would miss the deletes in between.
+        if log_range.start > max(item.store.position().changelog_offset, first_offset):
             reason = (
                 f"{item.changelog} starts at offset {log_range.start}, so table {item.node.name}"
                 " lacks the rows that were last written before that"
@@ -202,7 +224,7 @@ class _Running:
                 remedy = "recompute the table with flowlog app reset"
                 raise input_missing(item.changelog.topic, reason, remedy)
             log.warning("%s", reason)
-        self._at = max(item.store.position().changelog_offset, log_range.start)
+        self._at = max(item.store.position().changelog_offset, log_range.start, first_offset)
         self.start_offset = self._at
         self._restoring = Restoring(item.node, item.store, job.stream_time_ms)
         self._may_load = self.remaining >= MANY_RECORDS and item.node.layout.log_form is None
