@@ -17,7 +17,14 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
 from tests.streams.contract.cases import CASES, Kit
-from tests.streams.contract.scenario import DISTURBANCES, Scenario, erasure, migratable, migration
+from tests.streams.contract.scenario import (
+    DISTURBANCES,
+    Scenario,
+    erasure,
+    migratable,
+    migration,
+    tiny_cache,
+)
 
 SEEDS = range(int(os.environ.get("FLOWLOG_EXAMPLES", "1")))
 ALSO_BY_DEFAULT = {
@@ -117,4 +124,6 @@ def test_each_kind_of_window_has_a_case_for_each_emit_with_and_without_by():
 def test_each_declared_kind_of_row_is_stored_in_some_case():
     declared = {kind.name for _, node, _ in built_stores() for kind in node.layout.kinds}
     seen = set().union(*(undisturbed(case, 0, False)[1] for case in CASES.values()))
-    assert declared - seen == ONLY_WITHIN_A_BURST
+    with Scenario(CASES["stream_joins"], 0, disturbance=tiny_cache) as scenario:
+        scenario.run()  # A join stores single rows only if they do not fit the memory.
+    assert declared - seen - scenario.seen_kinds == ONLY_WITHIN_A_BURST

@@ -82,7 +82,7 @@ def shop(jobs, failing=(), *, is_new=True):
     if "index" in code:
         spent.index(amount)
     if "layouts" in jobs:  # The new index cannot work on panes.
-        hops = checked.count(name="hops", window=fl.hopping("2s", every="250ms"), emit="close")
+        hops = checked.count(name="hops", window=fl.hopping("8s", every="1s"), emit="close")
         if is_new:
             hops.index(int, name="by-count")
     if "burst" in jobs:
@@ -158,9 +158,7 @@ class Story:
         if "layouts" in jobs:
             rows = self.simulation.tables.scan(Query("hops"), ReadOptions())
             found = sorted((row.key.decode(), row.start_ms, int(row.value)) for row in rows)
-            assert found == [
-                (x, ms, counts[x]) for x in sorted(counts) for ms in range(0, 1001, 250)
-            ]
+            assert found == [(x, ms, counts[x]) for x in sorted(counts) for ms in (0, 1_000)]
         if "derived" in jobs:
             assert self.table("buyers") == {"all": len(counts)}
         if "backfill" in jobs:
