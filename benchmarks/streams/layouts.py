@@ -11,7 +11,7 @@ import argparse
 import gc
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import count, islice
@@ -101,7 +101,7 @@ def hopping(scale: int) -> Setup:
 
 
 def sessions(scale: int) -> Setup:
-    """Sessions of 100 keys that have had 20 or 200 events each."""
+    """Sessions of 100 keys that have had 20 or 200 events each when the measuring begins."""
     window = SessionWindow(60_000)
     return Setup(partial(_table, window, None), 100, 10, 2_000 * scale, session_ms=window.wait_ms)
 
@@ -158,16 +158,25 @@ class Run:
         return Cost(cpu_us, size_bytes, len(log), sum(value is None for _, value, _ in log))
 
 
-def measure(setup: Setup, arrival: str, *, is_old: bool = False, commit_count: int = 0) -> Cost:
-    event_count = setup.live_events if arrival == "live" else BACKLOG_EVENTS
-    with TemporaryDirectory() as folder, closing(RocksStore(Path(folder))) as store:
-        run = Run(setup, store, is_old=is_old)
-        for _ in range(10):
-            run.commit(setup.warm_count // 10)
+def measure(setups: list[Setup], arrival: str, *, is_old: bool, commit_count: int) -> list[Cost]:
+    """The setups commit in turn, so that a busy machine slows all of them alike."""
+    counts = [one.live_events if arrival == "live" else BACKLOG_EVENTS for one in setups]
+    total = max(MEASURED_EVENTS[arrival], setups[-1].warm_count // 2)
+    with ExitStack() as stack:
+        folders = [Path(stack.enter_context(TemporaryDirectory())) for _ in setups]
+        stores = [stack.enter_context(closing(RocksStore(folder))) for folder in folders]
+        runs = [Run(*one, is_old=is_old) for one in zip(setups, stores, strict=True)]
+        for run, setup in zip(runs, setups, strict=True):
+            for _ in range(10):
+                run.commit(setup.warm_count // 10)
         gc.collect()
-        total = max(MEASURED_EVENTS[arrival], setup.warm_count // 2)
-        costs = [run.commit(event_count) for _ in range(commit_count or total // event_count)]
-    return Cost(*(sum(column) / len(costs) / event_count for column in zip(*costs, strict=True)))
+        rounds = [
+            list(map(Run.commit, runs, counts)) for _ in range(commit_count or total // counts[-1])
+        ]
+    return [
+        Cost(*(sum(column) / len(rounds) / event_count for column in zip(*costs, strict=True)))
+        for costs, event_count in zip(zip(*rounds, strict=True), counts, strict=True)
+    ]
 
 
 def main() -> None:
@@ -181,10 +190,8 @@ def main() -> None:
     )
     for name, setup in SETUPS.items():
         for arrival in MEASURED_EVENTS if name.startswith(options.only) else ():
-            one, ten = (
-                measure(setup(scale), arrival, is_old=options.old, commit_count=options.commits)
-                for scale in (1, 10)
-            )
+            setups = [setup(1), setup(10)]
+            one, ten = measure(setups, arrival, is_old=options.old, commit_count=options.commits)
             print(
                 f"| {name}, {arrival} | {one.cpu_us:.1f}, {ten.cpu_us:.1f} µs"
                 f" | {ten.cpu_us / one.cpu_us:.2f} | {one.size_bytes:.3g}, {ten.size_bytes:.3g}"

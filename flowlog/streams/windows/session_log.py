@@ -78,15 +78,15 @@ class SessionLog:
                 records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
                 if stored is not None:
                     records.append(flushed.changelog[number])
-            elif stored is not None and is_allowed and (known or self._is_new(at, new, deleted)):
+            elif stored is not None and is_allowed and (known or at in new or name in deleted):
                 if name in deleted:  # The session has grown.
                     place, known = deleted.pop(name)
                     records[place] = None
                 value = UNREADABLE + (known or _NO_END) + stored[TIMESTAMP_BYTES:]
                 records[number] = span_changelog_key_of_store(name), value, int.from_bytes(end)
                 ends[name], self.has_rows = end, True
-                after = pack_start(int.from_bytes(name[START_BYTES:SPAN_BYTES]) + 1)
-                self._starts_before = max(self._starts_before, after)
+                if (start := name[START_BYTES:SPAN_BYTES]) >= self._starts_before:
+                    self._starts_before = pack_start(int.from_bytes(start) + 1)
         flushed.changelog[:] = filter(None, records)
         flushed.changes += (one for one in ends.items() if one[1] != before.get(one[0]))
 
@@ -103,10 +103,6 @@ class SessionLog:
     def _not_stored(self, keys: list[bytes]) -> set[bytes]:
         found = self._store.get_many(keys) if keys else []
         return {at for at, stored in zip(keys, found, strict=True) if stored is None}
-
-    def _is_new(self, at: bytes, new: set[bytes], deleted: dict[bytes, tuple[int, bytes]]) -> bool:
-        """Whether the session has no record under its end."""
-        return at in new or (_name_of(at) in deleted and self._store.get(at) is None)
 
     def _rewrite_some(self, flushed: Flushed, limit: int) -> None:
         """Add named sessions to the changes, so that they lose their names."""
