@@ -28,6 +28,7 @@ from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.session import Session
+from flowlog.streams.runtime.task_loop import IDLE_POLL_S
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.warm_up import WARM_UP_RECORDS
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -311,7 +312,8 @@ class WorkerSimulation:
         assert worker is not None
         self._thaw(worker)
         self._within(slot, worker.step)
-        wait_s = max(worker.machine.poll_wait_s, slot.step_s)
+        # A message would end a longer wait.
+        wait_s = max(min(worker.machine.poll_wait_s, IDLE_POLL_S), slot.step_s)
         slot.due_s = self._clock.now_s + wait_s * self.random.uniform(1, 1.2)
 
     def _thaw(self, worker: MemoryWorker) -> None:
