@@ -20,6 +20,7 @@ from tests.streams.contract.cases import CASES, Kit
 from tests.streams.contract.scenario import (
     DISTURBANCES,
     Scenario,
+    crash,
     erasure,
     migratable,
     migration,
@@ -127,3 +128,11 @@ def test_each_declared_kind_of_row_is_stored_in_some_case():
     with Scenario(CASES["stream_joins"], 0, disturbance=tiny_cache) as scenario:
         scenario.run()  # A join stores single rows only if they do not fit the memory.
     assert declared - seen - scenario.seen_kinds == ONLY_WITHIN_A_BURST
+
+
+@pytest.mark.parametrize("seed", [17, 19, 21])
+@pytest.mark.thorough
+def test_the_first_records_after_a_pause_meet_the_rows_of_their_time_in_a_loop(seed):
+    [case] = [one for one in CASES if one.name == "lookups_in_a_loop"]
+    with Scenario(case, seed, disturbance=crash) as scenario:
+        assert scenario.run() == undisturbed(case, seed, False)[0]

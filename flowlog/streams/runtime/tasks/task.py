@@ -301,8 +301,14 @@ class Task:
             store.close()
 
     def expects_records(self) -> bool:
-        """Whether in-flight records may still need the current rows of this task's tables."""
-        return self.is_loaded and not self.progress.upstream.are_writers_idle
+        """Whether in-flight records may still need the current rows of this task's tables.
+
+        Writers that seem idle may have had input at the same moment as this task.
+        """
+        progress = self.progress
+        return self.is_loaded and not (
+            progress.marks.is_idle and progress.upstream.are_writers_idle
+        )
 
     # Wiring
 
