@@ -52,6 +52,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     may_owe_commands: it gets replayed events, which send no commands, and this one may lead to some.
     era: of a source record in a repartition topic; see `ErasedKeys`.
     counted: the stores that have the record already, through a rebuild.
+    uncertain: those of them that may lack it after all: a rollback has brought them back with a gap.
     has_results: another version has written the record's results, so only stores lack it.
     filled: the targets of backfills from before a reset or a switch, which a replay leaves out.
     sink: the step is a sink, which replays the letter itself. The obstacle holds only for tasks.
@@ -75,6 +76,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     has_results: bool = False
     filled: tuple[str, ...] = ()
     sink: SinkRecord | None = None
+    uncertain: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,6 +78,8 @@ class ShopModel:
         """The payments that a forgotten user had received. A later replay sends a new command."""
         self.previous = None
         """The program before the last switch, and the fates in the tables that were replaced."""
+        self.in_gaps = defaultdict(set)
+        """By table, the records that it lacks after a rollback. Their replays may be refused."""
         self.reset_count = 0
         self.fates = defaultdict(dict)
 
@@ -106,6 +108,7 @@ class ShopModel:
     def recompute(self, results, *, may_lack=False):
         """`may_lack`: the user has accepted that expired records are missing."""
         for result in self.program.having(results):
+            self.in_gaps[result] = set()
             self.fates[result] = {n: self._read_again(result, n, may_lack) for n in self.numbers}
 
     def recomputed(self, program, named):
@@ -135,6 +138,8 @@ class ShopModel:
                 if not self._is_forgotten(table, number):
                     is_open = old & {LETTER, ABSENT}
                     self.fates[table][number] = old | self.fates[table][number] if is_open else old
+                    if ABSENT in old:
+                        self.in_gaps[table].add(number)
 
     def accept_pending(self):
         """The user has accepted that timers may give their results never or twice."""
@@ -192,7 +197,8 @@ class ShopModel:
         self.may_call |= {number for _, number in letters}
         for result, number, fates in self._behind(letters):
             if fates & {LETTER, ABSENT}:
-                fates.discard(LETTER)
+                if number not in self.in_gaps[result]:
+                    fates.discard(LETTER)
                 fates.add(self._fate(result, number))
 
     def drop(self, letters):

@@ -43,6 +43,43 @@ def test_a_rollback_accounts_for_the_letters_of_both_versions(tables):
         till.check(1)
 
 
+@pytest.mark.parametrize("has_gap", [False, True])
+def test_a_replay_after_a_rollback_does_not_vouch_for_a_table_that_was_left_out(has_gap):
+    is_present = True
+
+    def more(app, orders):
+        def picky(count: int, cents: int) -> int:
+            assert (app.version, cents) != (2, 4)
+            return count + 1
+
+        if is_present:
+            app.table(orders)(picky).to("picky", backfill=True)
+
+    def restart():
+        till.simulation.stop_workers()
+        till.simulation.add_version(till.version(1))
+        till.simulation.start_workers(1)
+
+    with Till(more=more) as till:
+        till.sell(1)
+        is_present = not has_gap
+        restart()
+        till.sell(4)
+        is_present = True
+        restart()
+        till.sell(7)
+        till.switch(2, accepts_failures=True)
+        till.switch(1, kind="rollback")
+        assert till.replay() == ["refused" if has_gap else "replayed"]
+        if has_gap:
+            till.switch(3, tables=["spent"])
+            assert till.replay() == ["refused"]
+            till.failing[4] = set()
+            till.switch(4, tables=["picky"])
+            assert till.replay() == ["replayed"]
+        assert till.rows("picky") == {b"c1": 3}
+
+
 @dataclass
 class Move:
     cents: int

@@ -17,8 +17,10 @@ from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange
+from flowlog.streams.topology.backfill import is_backfilled
 from flowlog.streams.topology.build_scope import steps_from, steps_off
 from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node, source_topics
 from flowlog.streams.topology.replay import steps_done
@@ -41,8 +43,14 @@ class LetterCarrier:
         kept: Collection[str],
         missed: Collection[MissedRange],
         positions: Iterable[TaskPosition],
+        definitions: Collection[Definition] = (),
     ) -> None:
-        """`positions`: those of the live version."""
+        """`positions`: those of the live version. `definitions`: all that this version has run with."""
+        self._with_gaps = {
+            node.name
+            for _, node in topology.stores()
+            if not is_backfilled(node) and any(node.name not in x.stores for x in definitions)
+        }
         self._backfilled = {x for one in positions for x in one.backfilled}
         self._missed = missed
         self._topology, self._kept = topology, set(kept)
@@ -143,6 +151,11 @@ class LetterCarrier:
         new = replace(
             old, app=self._topology.app, topic=topic, counted=tuple(sorted(counted)), filled=()
         )
+        # In a rollback, this version does not read a record again whose results it has written.
+        uncertain = (self._with_gaps - self._kept if old.has_results else set()).union(
+            self._kept.intersection(old.uncertain)
+        )
+        new = replace(new, uncertain=tuple(sorted(counted & uncertain)))
         if self.is_off(letter):  # This version's commits do not have the backfills.
             filled = (name for targets in self._backfills_of(letter) for name in targets)
             new = replace(new, only=self._renamed(old.only), filled=self._renamed(filled))

@@ -132,6 +132,11 @@ class Replayer:
                 " A rebuild adds the record to the tables"
             )
         done |= rebuilt
+        if step in done and given.uncertain:
+            raise _ObstacleError(
+                f"the app has run without {given.uncertain[0]}, so it is unknown whether that table"
+                " has the record. A rebuild of the table adds it"
+            )
         if step in done:
             return "a rebuild has processed the record, and nothing was left to do"
         if step is source.node:

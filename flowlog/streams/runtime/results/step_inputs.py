@@ -59,6 +59,7 @@ class StepInputs:
                 kept,
                 topic=topic,
                 counted=first.counted,
+                uncertain=first.uncertain,
                 has_results=first.has_results,
                 filled=first.filled,
             )

@@ -122,7 +122,10 @@ class BuildFailures:
         self._admin, self._topology = admin, topology
         live = self._live = application_id(name_and_version(topology.app)[0], versions.live)
         positions = admin.positions(live).values()
-        self._carrier = LetterCarrier(topology, live, versions.kept, versions.missed, positions)
+        definitions = read_definitions(admin, topology.app)
+        self._carrier = LetterCarrier(
+            topology, live, versions.kept, versions.missed, positions, definitions
+        )
         self._store = AppLetters(admin, live, topology)
         self._letters = self._store.of_version(live)
         self._open = [one for one in self._letters if not one.is_settled]
