@@ -194,7 +194,8 @@ class TaskLoop:
         backlog_s = TURNOVER_COMMIT_S
         if expired_count < TURNOVER_ROWS or self._links.output.is_expiring(backlog_s):
             backlog_s = BACKLOG_COMMIT_S
-        interval_s = max(self._commit_interval_s, backlog_s if is_behind else 0.0)
+        is_late = is_behind and not self._has_timely_input()
+        interval_s = max(self._commit_interval_s, backlog_s if is_late else 0.0)
         now_s = self._clock.monotonic_s()
         self._timekeeper.maybe_tick(now_s, interval_s)
         is_due = now_s >= self._committer.last_commit_s + interval_s
@@ -206,6 +207,16 @@ class TaskLoop:
         dirty_count = sum(one.dirty_count() for one in pipelines) - expired_count
         if is_due or dirty_count >= DIRTY_KEYS_MAX:
             self._commit()
+
+    def _has_timely_input(self) -> bool:
+        """Whether a few input records await their commit, and only repartition topics have a backlog."""
+        count = 0
+        for task in self._tasks.running.values():
+            for topic in task.external_topics:
+                if len(task.inputs[topic]):
+                    return False
+                count += task.next_offsets.get(topic, 0) - task.committed_offsets.get(topic, 0)
+        return 0 < count < BATCH_RECORDS
 
     def _commit(self) -> None:
         tasks = self._tasks.running.values()

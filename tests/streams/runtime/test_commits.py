@@ -78,6 +78,23 @@ def test_commits_are_further_apart_only_while_there_is_a_backlog(start, since_s,
     assert run.commit_count() == is_due
 
 
+@pytest.mark.parametrize(("count", "is_due"), [(0, False), (1, True), (BATCH_RECORDS, False)])
+def test_input_that_is_on_time_does_not_wait_for_the_backlog_of_a_repartition_topic(
+    start, count, is_due
+):
+    app = fl.App("app")
+    app.topic("in", value=int).to("out")
+    app.topic("other", value=int).by(str, name="keyed").count(name="counts")
+    part = "app-keyed-repartition", 0
+    run = start(app, FIRST, part)
+    run.step(after_s=0.2)
+    run.task.progress.needs_commit = True
+    run.session.committer.commit()
+    run.commit_count()
+    run.step({FIRST: count, part: BATCH_RECORDS}, after_s=0.2)
+    assert run.commit_count() == is_due
+
+
 @pytest.mark.parametrize(
     ("count", "since_s", "is_due"),
     [(BATCH_RECORDS, 1.1, False), (BATCH_RECORDS, 3.1, True), (1, 0.2, True)],
