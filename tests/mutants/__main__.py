@@ -44,6 +44,7 @@ UNNOTICED: Final = "unnoticed"
 NOT_PLANTED: Final = "not planted"
 NOTHING: Final = {"verdict": NOT_PLANTED}
 """Of a change that was not tried yet."""
+TRIED: Final = "not slow and not kafka and not servers and not browser"
 RECORDED_TEST_S: Final = 30.0
 """A test that takes longer is not tried."""
 
@@ -58,7 +59,7 @@ def main() -> int:
             pytest.main(
                 [
                     *("-q", "-p", "no:cacheprovider", "--hypothesis-profile=mutants"),
-                    *("-m", "not slow", f"--basetemp={folder}/tests", *tests),
+                    *("-m", TRIED, f"--basetemp={folder}/tests", *tests),
                 ],
                 plugins=[Mutants(options)],
             )
@@ -202,8 +203,7 @@ class Mutants:
             for row in rows
             if row.get("is_run") and row["is_good"] and change.function in row["functions"]
         ]
-        rows.sort(key=lambda row: row["seconds"])
-        items = [self._items[row["test"]] for row in rows]
+        items = [self._items[row["test"]] for row in _likely_first(rows)]
         if not items and (str(change.path), change.function) in self._imported:
             return {"verdict": NOT_PLANTED, "by": "it runs when its module is imported"}
         if not items or not live:
@@ -225,6 +225,15 @@ class Mutants:
             if "end" in row or not row["is_good"]:
                 return {"verdict": NOTICED, "by": f"{row['test']} {row.get('end', 'failed')}"}
         return {"verdict": UNNOTICED, "by": f"{len(items)} tests"}
+
+
+def _likely_first(rows: Sequence[Row]) -> list[Row]:
+    """The fastest first. Each further case of one test waits longer, since it adds less."""
+    counts, costs = Counter[str](), dict[str, float]()
+    for row in sorted(rows, key=lambda row: row["seconds"]):
+        counts[name := row["test"].partition("[")[0]] += 1
+        costs[row["test"]] = row["seconds"] * counts[name]
+    return sorted(rows, key=lambda row: costs[row["test"]])
 
 
 def _equivalent() -> set[str]:

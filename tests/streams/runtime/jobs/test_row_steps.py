@@ -1,0 +1,453 @@
+"""The steps of the jobs that go through stored rows: erasures, resyncs and migrations."""
+
+from unittest.mock import Mock
+
+import pytest
+
+import flowlog as fl
+from flowlog.streams.control.logs.erasure_log import ErasureLog
+from flowlog.streams.control.logs.resync import request_resyncs
+from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.jobs import scans
+from flowlog.streams.runtime.jobs.erasure import ErasureJob, ErasureShare
+from flowlog.streams.runtime.jobs.job import Need
+from flowlog.streams.runtime.jobs.migration import MigrationJob
+from flowlog.streams.runtime.jobs.resync import ResyncJob, ResyncShare
+from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
+from flowlog.streams.stored.positions import (
+    ResyncProgress,
+    ResyncStep,
+    RowCursor,
+    RowWalk,
+    TaskPosition,
+)
+from flowlog.streams.stored.resyncs import EarlierTable, Resync
+from flowlog.streams.topology.row_paths import target_name
+from tests.streams.runtime.jobs.bench import always, away, job_of, never, next_pass, set_role
+from tests.streams.runtime.small_apps import FIRST, SECOND
+from tests.streams.spying import spy
+
+
+def with_rows(start, keys="abc", **options):
+    app = fl.App("app")
+    seen = app.topic("in", key=str, value=int).count(name="seen", **options)
+    seen.to("out")
+    seen.to("copy")
+    run = start(app, FIRST)
+    for key in keys:
+        run.write(FIRST, row=(key.encode(), b"1", 5, None, None))
+    run.step(after_s=1)
+    run.sent.clear()
+    return run
+
+
+def sent(run, topic="out"):
+    """Commit, and return what is new in a topic."""
+    before = len(run.cluster.read(topic))
+    ends = [log.end_offset for log in run.cluster.topics[topic]]
+    run.session.committer.commit()
+    new = [x for x in run.cluster.read(topic) if x.offset() >= ends[x.partition()]]
+    assert len(run.cluster.read(topic)) == before + len(new)
+    return sorted((one.key()[:1], one.value()) for one in new)
+
+
+# Erasures
+
+
+def erasure(key, number, **options):
+    return Erasure(key, {"seen": key}, number=number, **options)
+
+
+class Erasing:
+    def __init__(self, run, *entries):
+        self.run, self.job = run, job_of(run, ErasureJob)
+        self.share = run.task.shares.of(ErasureShare)
+        self.log = ErasureLog(run.session.links.admin, "app")
+        self.append(*entries)
+
+    def append(self, *entries):
+        if entries:
+            self.log.append(*entries)
+            self.job.catch_up([self.log.part.topic])
+
+    def poll(self):
+        next_pass(self.run)
+        return self.job.poll([self.share])
+
+    def step(self):
+        assert (self.poll(), self.job.need(self.share)) == ([self.share], Need.COMMIT)
+        assert self.job.step(self.share, never) is True
+        return sent(self.run)
+
+    def second_task(self, number, has_paused=False):
+        position = TaskPosition(offset=7, erasure=ErasureProgress(number, has_paused))
+        self.run.commit_for("app", SECOND, 7, position)
+
+
+def test_a_task_deletes_goes_on_pauses_with_the_others_and_goes_on_after_the_cut(start):
+    erasing = Erasing(with_rows(start))
+    shares, job, share = erasing.run.task.shares, erasing.job, erasing.share
+    assert (erasing.poll(), job.need(share)) == ((), None)
+    erasing.append(erasure(b"a", 5))
+    assert erasing.step() == [(b"a", None)]
+    assert (erasing.poll(), job.need(share)) == ([share], None)
+    assert (shares.holds_input, shares.holds_time) == (False, False)
+    erasing.second_task(5)
+    assert erasing.step() == []
+    erasing.poll()
+    assert (shares.holds_input, job.need(share), erasing.log.read().cuts) == (True, None, [])
+    erasing.second_task(5, has_paused=True)
+    assert (erasing.poll(), shares.holds_input) == ([], False)
+    [cut] = erasing.log.read().cuts
+    assert {topic: ends for topic, (_, ends) in cut.ends.items()} == {"in": (3, 7)}
+
+
+def test_erasures_are_taken_one_after_the_other(start):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5), erasure(b"b", 6))
+    assert erasing.step() == [(b"a", None)]
+    erasing.append(ErasureCut(5, 0, {}))
+    assert erasing.step() == [(b"b", None)]
+
+
+def test_a_version_deletes_only_what_was_erased_while_it_did_not_run(start):
+    entries = erasure(b"a", 5, others=("app",)), erasure(b"b", 6), erasure(b"c", 7, others=("app",))
+    erasing = Erasing(with_rows(start), *entries, *(ErasureCut(n, 0, {}) for n in (5, 6, 7)))
+    erasing.share.progress = ErasureProgress(5, has_paused=True)
+    assert erasing.step() == [(b"c", None)]
+    assert erasing.share.progress == ErasureProgress(7, has_paused=True)
+
+
+def test_a_version_that_is_being_built_waits_for_the_cut(start, monkeypatch):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5))
+    set_role(erasing.run, monkeypatch, is_live=False)
+    asked = spy(erasing.run.session.links.quick_admin, "positions")
+    erasing.poll()
+    assert (erasing.share.holds_input, erasing.job.need(erasing.share)) == (True, None)
+    asked.assert_not_called()
+
+
+def test_the_other_tasks_are_looked_at_only_now_and_then(start):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5))
+    asked = spy(erasing.run.session.links.quick_admin, "positions")
+    erasing.poll()
+    erasing.job._barriers.begin_pass()
+    erasing.job.poll([erasing.share])
+    assert asked.call_count == 1
+
+
+def test_an_erasure_that_a_commit_names_is_looked_up_at_once(start):
+    erasing = Erasing(with_rows(start))
+    erasing.log.append(erasure(b"a", 5))
+    erasing.share.progress = ErasureProgress(5)
+    erasing.job.poll([erasing.share])
+    assert erasing.share.goal == ErasureProgress(5)
+
+
+def test_a_task_waits_while_the_erasure_of_its_commit_cannot_be_read(start):
+    erasing = Erasing(with_rows(start))
+    share = erasing.job.join(erasing.run.task, TaskPosition(erasure=ErasureProgress(5)))
+    assert share.holds_input
+    erasing.run.session.links.admin.describe_topics = away
+    assert (erasing.job.poll([share, erasing.share]), share.holds_input) == ([share], True)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_log_that_lacks_an_erasure_stops_the_worker(start, is_replaced):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5))
+    erasing.poll()
+    if is_replaced:
+        erasing.run.cluster.delete_topic(erasing.log.part.topic)
+        erasing.append(erasure(b"b", 6))
+    else:
+        erasing.share.progress = ErasureProgress(6)
+    with pytest.raises(StateError, match="lacks an erasure"):
+        erasing.poll()
+
+
+def test_time_stands_still_while_the_rows_of_a_key_are_searched(start):
+    erasing = Erasing(with_rows(start, window=fl.tumbling(10)), erasure(b"c", 5))
+    job, share, shares = erasing.job, erasing.share, erasing.run.task.shares
+    erasing.poll()
+    for _ in range(3):
+        assert job.step(share, always) is True
+        assert (shares.holds_input, shares.holds_time, share.progress.number) == (True, True, 0)
+        erasing.poll()
+    assert erasing.step() == [(b"c", None)]
+    erasing.poll()
+    assert (shares.holds_input, shares.holds_time) == (False, False)
+
+
+def test_a_task_without_an_offset_takes_the_end_of_its_input_to_commit_an_erasure(start):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5))
+    task, admin = erasing.run.task, erasing.run.session.links.admin
+    erasing.poll()
+    task.next_offsets.clear()
+    working, admin.stable_offsets = admin.stable_offsets, away
+    assert (erasing.job.step(erasing.share, never), erasing.share.progress.number) == (False, 0)
+    admin.stable_offsets = working
+    assert (erasing.job.step(erasing.share, never), task.next_offsets) == (True, {"in": 3})
+
+
+def test_a_task_without_an_offset_skips_no_record_that_it_has_fetched(start):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5))
+    run = erasing.run
+    erasing.poll()
+    run.task.next_offsets.clear()
+    run.write(FIRST, 2)
+    run.task.add("in", run.cluster.log(*FIRST).read(3)[0])
+    erasing.job.step(erasing.share, never)
+    assert run.task.next_offsets == {"in": 3}
+
+
+def test_an_erasure_job_closes_its_log(start):
+    job = Erasing(with_rows(start)).job
+    close = spy(job._log, "close")
+    job.close()
+    close.assert_called_once_with()
+
+
+# Resyncs
+
+
+class Resyncing:
+    def __init__(self, run, request, earlier=None):
+        self.run, self.job = run, job_of(run, ResyncJob)
+        self.share = run.task.shares.of(ResyncShare)
+        if earlier is not None:
+            run.cluster.create_topic("old", 4)
+            for partition, *row in earlier:
+                run.write(("old", partition), row=(*row, None, None))
+        [self.request] = request_resyncs(run.session.links.admin, "app", [request], "id")
+        self.job.catch_up(list(run.cluster.topics))
+
+    def need(self):
+        next_pass(self.run)
+        return self.job.poll([self.share]) and self.job.need(self.share)
+
+    def step(self, need, is_over=never):
+        assert self.need() is need
+        assert self.job.step(self.share, is_over) is True
+        return sent(self.run)
+
+    def let_the_other_task_finish(self):
+        done = TaskPosition(stores=("seen",), resync=ResyncProgress(self.request.number))
+        self.run.commit_for("app", SECOND, 0, done)
+
+
+def test_a_resync_writes_the_rows_in_batches_to_the_topics_that_it_names(start, monkeypatch):
+    monkeypatch.setattr(scans, "BATCH_ROWS", 2)
+    resync = Resyncing(with_rows(start), Resync("seen", ("out",)))
+    assert resync.step(Need.NOTHING) == []
+    assert resync.step(Need.COMMIT) == [(b"a", b"1"), (b"b", b"1")]
+    number = resync.request.number
+    assert resync.run.position(FIRST).resync == ResyncProgress(number, ResyncStep.WRITING, b"b")
+    assert resync.step(Need.COMMIT) == [(b"c", b"1")]
+    assert (resync.need(), {topic for topic, _ in resync.run.sent}) == ([], {"out"})
+
+
+def test_a_resync_goes_on_from_the_key_in_the_commit(start):
+    resync = Resyncing(with_rows(start), Resync("seen"))
+    resync.share.progress = ResyncProgress(resync.request.number, ResyncStep.WRITING, b"c")
+    resync.step(Need.NOTHING)
+    assert resync.step(Need.COMMIT) == [(b"c", b"1")]
+
+
+def test_a_batch_that_an_output_has_refused_is_read_again(start):
+    resync = Resyncing(with_rows(start), Resync("seen"))
+    resync.step(Need.NOTHING)
+    [one] = resync.job._open.values()
+    emit, one._emit = one._emit, Mock(side_effect=ValueError("refused"))
+    with pytest.raises(ValueError, match="refused"):
+        resync.step(Need.COMMIT)
+    one._emit = emit
+    assert len(resync.step(Need.COMMIT)) == 3
+
+
+def test_a_resync_of_an_output_that_is_gone_ends_at_once(start):
+    resync = Resyncing(with_rows(start), Resync("seen", ("gone",)))
+    assert (resync.step(Need.NOTHING), resync.step(Need.COMMIT), resync.need()) == ([], [], [])
+
+
+@pytest.mark.parametrize("role", [{"is_live": False}, {"drain_request": 3}])
+def test_only_a_live_version_that_may_write_takes_a_resync(start, monkeypatch, role):
+    resync = Resyncing(with_rows(start), Resync("seen"))
+    set_role(resync.run, monkeypatch, **role)
+    assert resync.need() == []
+
+
+def test_a_resync_waits_for_a_table_that_is_complete_and_for_an_offset(start):
+    resync = Resyncing(with_rows(start), Resync("seen"))
+    resync.run.task.is_loaded = False
+    assert resync.need() is None
+    resync.run.task.next_offsets.clear()
+    assert (resync.need(), resync.job.need(resync.share)) == ([], None)
+
+
+def test_a_task_leaves_the_resync_of_another_table_alone(start):
+    assert Resyncing(with_rows(start), Resync("other")).need() == []
+
+
+EARLIER = [
+    (0, b"a", b"1", 5),
+    (0, INPUTS_KEY, b"{}", 0),
+    (0, b"x", b"1", 9),
+    (0, b"y", b"1", 1),
+    (0, b"y", None, 1),
+    (1, b"z", b"1", 1),
+    (2, b"b", b"7", 5),
+    (2, b"w", b"1", 1),
+    (2, b"\xff", b"1", 1),
+]
+"""The first of two tasks answers for the partitions 0 and 2."""
+
+
+def correcting(start, **options):
+    request = Resync("seen", earlier=EarlierTable("old", "keyed", **options))
+    return Resyncing(with_rows(start), request, EARLIER)
+
+
+@pytest.mark.parametrize(("is_comparable", "keys"), [(True, b"bc"), (False, b"abc")])
+def test_a_correction_deletes_first_and_writes_when_all_tasks_have_deleted(
+    start, is_comparable, keys
+):
+    resync = correcting(start, is_comparable=is_comparable)
+    assert (resync.step(Need.NOTHING), resync.step(Need.NOTHING)) == ([], [])
+    assert resync.step(Need.COMMIT) == [(b"w", None), (b"x", None)]
+    times = {x.key(): x.timestamp()[1] for x in resync.run.cluster.read("out") if not x.value()}
+    assert (times, resync.need()) == ({b"w": 5, b"x": 9}, None)
+    resync.let_the_other_task_finish()
+    assert b"".join(key for key, _ in resync.step(Need.COMMIT)) == keys
+
+
+def test_the_earlier_table_is_loaded_in_steps_and_waits_for_records(start):
+    resync = correcting(start)
+    end = resync.run.hide(("old", 0))
+    resync.run.worker.machine.fetch_limit = lambda limit: 1
+    resync.step(Need.NOTHING)
+    for _ in range(3):
+        resync.step(Need.NOTHING, always)
+    assert [resync.job.step(resync.share, never) for _ in range(2)] == [False, False]
+    end(is_aborted=True)
+    resync.step(Need.NOTHING)
+    assert resync.need() is Need.COMMIT
+
+
+def test_a_correction_waits_while_the_cluster_is_away(start):
+    resync = correcting(start)
+    resync.run.session.links.admin.offset_ranges = away
+    assert (resync.need(), resync.job.step(resync.share, never)) == (Need.NOTHING, False)
+
+
+def test_without_its_earlier_table_a_correction_starts_over_and_writes_all_rows(start, caplog):
+    resync = Resyncing(with_rows(start), Resync("seen", earlier=EarlierTable("old", "keyed")))
+    resync.share.progress = ResyncProgress(resync.request.number, ResyncStep.WRITING, b"c")
+    resync.step(Need.NOTHING)
+    assert (len(resync.step(Need.COMMIT)), "old is deleted" in caplog.text) == (3, True)
+
+
+@pytest.mark.parametrize("end", ["the task leaves", "the log is deleted", "the job closes"])
+def test_the_copy_of_the_earlier_table_is_emptied_and_closed(start, end):
+    resync = correcting(start)
+    resync.step(Need.NOTHING)
+    resync.step(Need.NOTHING)
+    if end == "the task leaves":
+        resync.job.poll([])
+    elif end == "the job closes":
+        resync.job.close()
+    else:
+        resync.job._requests.forget()
+        resync.need()
+    assert [*resync.run.worker.disk.open_store("seen+earlier", 0).scan(b"", None)] == []
+
+
+def test_what_a_crash_has_left_in_the_copy_does_not_count(start):
+    resync = correcting(start)
+    left = resync.run.worker.disk.open_store("seen+earlier", 0)
+    left.write([(b"q", bytes(9))], left.position())
+    left.close()
+    resync.step(Need.NOTHING)
+    resync.step(Need.NOTHING)
+    assert resync.step(Need.COMMIT) == [(b"w", None), (b"x", None)]
+
+
+@pytest.mark.parametrize(
+    ("closed_at_ms", "deleted", "written"),
+    [
+        ({0: 9}, [], []),
+        ({0: 10}, [(b"x", None)], [(b"a", b"1")]),
+        ({0: 99}, [(b"x", None)], [(b"a", b"1")]),
+        ({1: 9}, [(b"x", None)], [(b"a", b"1")]),
+    ],
+)
+def test_a_correction_leaves_the_windows_that_the_earlier_version_had_not_closed(
+    start, closed_at_ms, deleted, written
+):
+    run = with_rows(start, "a", window=fl.tumbling(10, grace=0), emit="close")
+    run.write(FIRST, row=(b"b", b"1", 15, None, None))
+    run.step(after_s=1)
+    key = next(x.key() for x in run.cluster.read("app-seen-changelog") if x.key()[:1] == b"a")
+    earlier = EarlierTable("old", "grid", closed_at_ms=closed_at_ms)
+    resync = Resyncing(run, Resync("seen", earlier=earlier), [(0, b"x" + key[1:], b"1", 5)])
+    resync.step(Need.NOTHING)
+    resync.step(Need.NOTHING)
+    resync.let_the_other_task_finish()
+    assert (resync.step(Need.COMMIT), resync.step(Need.COMMIT)) == (deleted, written)
+
+
+def test_an_app_without_outputs_does_not_read_the_requests(start):
+    app = fl.App("app")
+    app.topic("in", value=int).count(name="seen")
+    job = job_of(start(app, FIRST), ResyncJob)
+    poll, read = spy(job._requests, "poll"), spy(job._requests, "read")
+    job.catch_up(["in"])
+    assert (job.poll([]), poll.called, read.called) == ((), False, False)
+
+
+# Walks over a table
+
+
+def walking(start, *walks):
+    run = with_rows(start)
+    job, (out, copy) = job_of(run, MigrationJob), run.task.sub_topology.stores[0].children
+    targets = {"out": (target_name(out),), "copy": (target_name(copy),)}
+    walks = [RowWalk("seen", targets=targets[x]) if isinstance(x, str) else x for x in walks]
+    share = job.join(run.task, TaskPosition(walks=tuple(walks)))
+    share.start()
+    return run, job, share
+
+
+def test_walks_pass_on_each_row_once_and_hold_the_task_until_their_commit(start, monkeypatch):
+    monkeypatch.setattr(scans, "BATCH_ROWS", 2)
+    run, job, share = walking(start, "out", "copy")
+    for topic, count in ("out", 2), ("out", 1), ("copy", 2), ("copy", 1):
+        share.written()
+        assert (share.holds_input, share.holds_time, share.is_filling) == (True, True, True)
+        assert (job.poll([share]), job.need(share)) == ([share], Need.COMMIT)
+        assert job.step(share, never) is True
+        assert len(sent(run, topic)) == count
+        if count == 2:
+            assert share.position_fields()["walks"][0].cursor == RowCursor(b"b", 1)
+    assert (job.poll([share]), job.need(share), share.is_filling) == ([share], None, False)
+    share.written()
+    assert (job.poll([share]), share.holds_time, run.task.pipeline.is_migrating) == (
+        [],
+        False,
+        False,
+    )
+
+
+def test_the_walks_of_removed_tables_and_steps_are_forgotten(start):
+    _, _, share = walking(start, RowWalk("gone", "m"), RowWalk("seen", targets=("gone",)))
+    assert (share.pending, share.holds_input) == ([], False)
+
+
+def test_a_migration_keeps_its_table_from_queries_and_waits_for_the_cluster(start):
+    run, job, share = walking(start, RowWalk("seen", "m"))
+    assert (share.incomplete, run.task.pipeline.is_migrating) == ({"seen"}, True)
+    admin = run.session.links.quick_admin
+    working, admin.positions = admin.positions, away
+    next_pass(run)
+    assert job.need(share) is None
+    admin.positions = working
+    assert job.need(share) is Need.COMMIT
