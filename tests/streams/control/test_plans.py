@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import replace
+from itertools import pairwise
 from unittest.mock import Mock
 
 import pytest
@@ -28,7 +29,9 @@ from flowlog.streams.control.logs.reset_lock import ResetLock, read_attempts
 from flowlog.streams.control.planning.change_plan import plan_change, plan_return
 from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.streams.control.planning.rebuild_input import InputFacts, input_gaps
-from flowlog.streams.control.resources.app_acls import covering_prefix
+from flowlog.streams.control.resources.app_acls import app_acls, covering_prefix, letter_acls
+from flowlog.streams.control.resources.letters import AppLetters, drop_erased_letters
+from flowlog.streams.dead_letters import SinkRecord
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.texts import key_from_text
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
@@ -39,7 +42,7 @@ from tests.streams.control.apps import built, copying, spending
 from tests.streams.control.bench import MEMBER, Bench, failing, letter
 from tests.streams.runtime.small_apps import counting, joining
 from tests.streams.simulation.shop import Origin, Target
-from tests.streams.spending import Cents, Euros
+from tests.streams.spending import Cents, Euros, to_cents
 from tests.streams.spying import spy
 
 IN, OTHER = Partition("in", 0), Partition("other", 0)
@@ -129,13 +132,19 @@ def test_other_windows_need_a_rebuild_before_a_worker_starts():
 
 @pytest.mark.parametrize("version", [1, 2])
 def test_an_app_that_cannot_be_rebuilt_is_reset(version):
-    extra = {"window": fl.tumbling(10), "emit": "close", "idle_close": "1s"}
+    def idling(size, **options):
+        def add(app, numbers):
+            numbers.count(name="seen", window=fl.tumbling(size), emit="close", idle_close="1s")
+            numbers.filter(bool, name="some").to(Target(None), name="ledger")
+
+        return built(add, **options)
+
     admin = Bench()
-    live = admin.inventory(admin.run(shop(extra=extra)))
-    topology = shop(extra={**extra, "window": fl.tumbling(20)}, version=version).topology()
+    live = admin.inventory(admin.run(idling(10)))
+    topology = idling(20, version=version).topology()
     plan = plan_change(topology, live, InputFacts({}, {}, {}), [letter()])
     assert (plan.command, "reset the app" in plan.hint) == ("flowlog app reset app", True)
-    assert (actions(plan)["notify"], actions(plan)["ledger"]) == ("recompute", "correct")
+    assert (actions(plan)["seen"], actions(plan)["ledger"]) == ("recompute", "correct")
     assert plan.costs[1:] == [
         "all steps are called again, and write their results again",
         "1 open dead letter: a reset drops those whose records it reads",
@@ -617,3 +626,194 @@ def test_an_erasure_reports_what_it_waits_for():
 )
 def test_only_a_plain_pattern_has_a_prefix(regex, prefix):
     assert covering_prefix(re.compile(regex)) == prefix
+
+
+@pytest.mark.parametrize("is_reset", [True, False])
+def test_the_lock_is_kept_right_before_each_step_that_cannot_be_undone(monkeypatch, is_reset):
+    admin, steps = Bench(), Mock()
+    topology = admin.run(shop(on_error=fl.dlq()), producer="worker")
+    admin.write("app-seen-changelog", b"k")
+    if is_reset:
+        command = resetting(admin, topology, Position(Anchor.TIME, 0))
+    else:
+        command = repartition.prepare_repartition(admin, topology, 2)
+    commit, kept = type(admin.transaction("app").__enter__()).commit, ResetLock.keep
+    monkeypatch.setattr(ResetLock, "keep", lambda lock: (steps.keep(), kept(lock)))
+    monkeypatch.setattr(
+        type(admin.transaction("app").__enter__()),
+        "commit",
+        lambda own, offsets: (
+            steps.commit() if offsets or is_reset else None,
+            commit(own, offsets),
+        ),
+    )
+    for name in "carry", "ask":
+        monkeypatch.setattr(AppLetters, name, getattr(steps, name))
+    names = ["end_transaction_of", "delete_group", "delete_topic", "add_partitions"]
+    for name in names + ["set_offsets"] * is_reset:
+        steps.attach_mock(spy(admin, name), name)
+    run_command(command)
+    found = [call[0] for call in steps.mock_calls]
+    assert {before for before, name in pairwise(["start", *found]) if name != "keep"} == {"keep"}
+    assert {"commit", "end_transaction_of", "carry" if is_reset else "add_partitions"} <= set(found)
+
+
+def test_a_reset_drops_the_open_letters_whose_records_it_reads_again():
+    admin = Bench()
+    topology = admin.run(counting(on_error=fl.dlq()))
+    admin.write("in", b"a", b"b", b"c")
+    admin.trim("in", 1)
+    for offset in range(3):
+        admin.write("app-dlq", b"k", headers=letter(offset=offset).record.headers)
+    store = AppLetters(admin, "app", None)
+    store.ask(store.read()[2:], "dropped")
+    assert run_command(resetting(admin, topology)) == 1
+    assert [one.state for one in store.read()] == ["open", "dropped", "dropped"]
+
+
+@pytest.mark.parametrize(
+    ("given", "value", "is_dropped"),
+    [
+        ({}, b"1", True),
+        ({}, None, True),
+        ({"key": b"other"}, b"1", True),
+        ({"sink": SinkRecord("", 0, 0)}, b"1", True),
+        ({"sink": SinkRecord("", 0, 0)}, None, False),
+    ],
+)
+def test_an_erasure_drops_the_letters_of_its_key_except_the_deletes_of_sinks(
+    given, value, is_dropped
+):
+    admin = Bench()
+    topology = admin.run(counting(on_error=fl.dlq()))
+    for key in b"k", b"kept":
+        headers = letter("seen", len(key), **given).record.headers
+        admin.write("app-dlq", key, value=value, headers=headers)
+    request = Erasure(b"k", is_everywhere=True, number=1)
+    counts = [drop_erased_letters(admin, topology, request, waits=False) for _ in range(2)]
+    assert counts == [is_dropped, 0]
+
+
+def test_a_version_that_is_held_is_promoted_and_replaced_code_is_sent_back():
+    admin = Bench()
+    admin.run(counting())
+    VersionLog(admin, "app").append(Versions(1, next=2))
+    hints = [survey_change(admin, counting(version=n).topology()).hint for n in (2, 3)]
+    assert ["promote" in one for one in hints] == [True, False]
+    VersionLog(admin, "app").append(Versions(2, live=2))
+    assert survey_change(admin, counting().topology()).findings[0].code == "APP_REPLACED"
+
+
+@pytest.mark.parametrize(
+    ("value", "backfill", "number", "is_refused"),
+    [
+        (b"1", True, 0, True),
+        (b"1", False, 5, True),
+        (b"1", False, 0, False),
+        (None, True, 5, False),
+    ],
+)
+def test_the_plan_foresees_that_a_task_refuses_the_old_rows_of_a_table(
+    value, backfill, number, is_refused
+):
+    admin = Bench()
+    admin.run(copying(), erasure=ErasureProgress(number))
+    admin.commit("gone", 0)
+    admin.write("app-seen-changelog", b"k", value=value)
+    plan = survey_change(
+        admin, built(lambda app, x: x.count(name="seen", backfill=backfill)).topology()
+    )
+    assert plan.can_start is not is_refused
+
+
+def test_the_rights_of_an_app_cover_only_what_it_needs():
+    def granted(acls):
+        return {
+            (x.resource_name, x.operation.name)
+            for x in acls
+            if not x.resource_name.startswith("app")
+        }
+
+    found = app_acls(
+        "app",
+        principal="u",
+        host="*",
+        topics=["old", "new", "app-x"],
+        read_prefixes=["p"],
+        existing_topics=["old"],
+    )
+    reading = {(name, one) for name in ("old", "new", "p") for one in ("READ", "DESCRIBE_CONFIGS")}
+    assert granted(found) == reading | {("old", "WRITE"), ("new", "WRITE"), ("new", "CREATE")}
+    assert "app-x" not in repr(found)
+    plain, replaying = (
+        letter_acls("app", ["dlq"], principal="u", inputs=["in", "app-x"], may_replay=x)
+        for x in (False, True)
+    )
+    assert (granted(plain), len(replaying) - len(plain)) == (
+        {("dlq", "READ"), ("in", "DESCRIBE")},
+        2,
+    )
+
+
+def test_a_rebuild_that_keeps_a_migrated_table_needs_a_restart_first():
+    def make(kind, step):
+        def add(app, numbers):
+            @app.table(numbers)
+            def spent(state: kind, euros: int) -> kind:
+                return state
+
+            if kind is Cents:
+                spent.migrate(to_cents)
+            numbers.filter(step, name="some").count(name="seen")
+
+        return built(add)
+
+    plan = planned(make(Euros, lambda x: x > 0), make(Cents, lambda x: x > 1))
+    assert (plan.command, plan.can_start) == ("flowlog app rebuild APP --table seen", True)
+    assert "First run this code with the live version=" in plan.hint
+
+
+def test_a_rebuild_names_the_calls_that_it_repeats_and_the_letters_that_stay():
+    def make(step):
+        def add(app, numbers):
+            @app.stream(numbers)
+            async def notify(number: int) -> int:
+                return number
+
+            notify.filter(step, name="some").count(name="seen")
+
+        return built(add)
+
+    admin = Bench()
+    live = admin.inventory(admin.run(make(lambda x: x > 0)))
+    plan = plan_change(make(lambda x: x > 1).topology(), live, InputFacts({}, {}, {}), [letter()])
+    assert reasons(plan)["notify"] == "makes its calls again"
+    assert plan.costs[1:] == [
+        "notify makes its calls again",
+        "1 open dead letter: a replay needs their steps' names unchanged",
+    ]
+
+
+def test_a_new_sink_of_a_stream_is_filled_only_by_a_backfill():
+    def make(**options):
+        return built(
+            lambda app, x: x.filter(bool, name="some").to(Target(None), name="copy", **options)
+        )
+
+    assert actions(planned(copying(), make())) == {}
+    assert actions(planned(copying(), make(backfill=True))) == {"copy": "fill"}
+    sinks = {"app-copy-sink": True}
+    assert actions(planned(make(backfill=True), make(backfill=True), sinks=sinks)) == {}
+
+
+def test_a_reset_says_that_sources_keep_their_positions():
+    admin = Bench()
+    plan = resetting(admin, admin.run(forgetting())).plan[1]
+    assert "source rows keeps its position" in " ".join(reset.connector_notes(plan, ()))
+
+
+def test_a_key_must_fit_some_table():
+    topology = built(lambda app, x: x.by(int, name="by").count(name="seen")).topology()
+    with pytest.raises(ConfigError, match="no table has keys of this type"):
+        forget_plan(topology)
+    assert forget_plan(topology, "7").request.is_everywhere

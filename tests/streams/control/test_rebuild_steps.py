@@ -31,6 +31,7 @@ from flowlog.streams.control.planning.rebuild_input import InputFacts
 from flowlog.streams.control.planning.rebuild_plan import (
     RebuildFacts,
     RebuildOptions,
+    check_handover,
     plan_rebuild,
     unfit_stores,
 )
@@ -41,6 +42,7 @@ from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import Backfill, RowWalk, TaskPosition
 from flowlog.streams.stored.versions import HeldCut, MissedRange, PreviousVersion, Versions
+from flowlog.streams.topology.names import definition_topic, reset_topic
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import with_placement
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
@@ -612,3 +614,64 @@ def test_a_request_behind_an_open_transaction_counts_as_made():
     admin.cluster.write(store._log.part.topic, (None, b"", 0, None, None), 0, Transaction(0))
     store.ask(letters, "waiting")
     assert [one.state for one in store.outcomes(letters)] == ["dropped", "waiting"]
+
+
+@pytest.mark.parametrize(
+    ("step", "kept", "targets", "is_refused"),
+    [
+        ("checked", (), ("a", "b"), False),
+        ("checked", ("a",), ("a",), True),
+        ("checked", ("a", "b"), ("a",), False),
+        ("b", ("a",), ("a",), False),
+        ("b", ("a",), ("a", "b"), True),
+        ("gone", ("a",), ("a",), True),
+    ],
+)
+def test_a_letter_blocks_a_rebuild_that_keeps_a_table_which_was_backfilled_with_it(
+    step, kept, targets, is_refused
+):
+    found = carrier(kept, backfilled=[Backfill("in", targets, 0, 1, 0)])
+    found.refuse_backfilled([letter(step, 1), letter(step, obstacle="large")])
+    with pytest.raises(StateError, match="a backfill") if is_refused else nullcontext():
+        found.refuse_backfilled([letter(step)])
+    if len(kept) == 2:
+        assert found.carried(letter(), None, {}).filled == targets
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_only_so_many_records_are_left_to_replays(monkeypatch, count):
+    def make(version):
+        def add(app, numbers):
+            @app.stream(numbers, to="out")
+            def checked(number: int, state: fl.State[int]) -> int:
+                return number
+
+        return built(add, version=version, on_error=fl.dlq())
+
+    monkeypatch.setattr("flowlog.streams.control.planning.rebuild_plan.DEFERRED_MAX", 1)
+    admin, letters = Bench(), [letter(offset=n) for n in range(count)]
+    letters += [letter(offset=8, has_results=True), letter(offset=9, obstacle="large")]
+    live = admin.inventory(admin.run(make(1)))
+    facts = RebuildFacts(Versions(), live, {"in"}, letters, (), live, InputFacts({}, {}, {}))
+    with pytest.raises(StateError, match="limit is 1") if count == 2 else nullcontext():
+        found = plan_rebuild(make(2).topology(), facts, RebuildOptions())
+        assert found.notes == ("the tables lack the records of 1 open dead letter until a replay",)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        (lambda admin: admin.cluster.create_topic(reset_topic("app"), 1), "reset|repartition"),
+        (lambda admin: admin.delete_topic(definition_topic("app")), "lacks the live version's"),
+        (
+            lambda admin: admin.commit("in", 0, metadata='{"t":0,"c":{},"m":"","h":""}'),
+            "earlier release",
+        ),
+    ],
+)
+def test_a_live_version_in_an_unknown_state_cannot_hand_over(change, reason):
+    admin = Bench()
+    topology = admin.run(code(1))
+    change(admin)
+    with pytest.raises(StateError, match=reason):
+        check_handover(code().topology(), admin.inventory(topology), ())

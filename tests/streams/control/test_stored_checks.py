@@ -1,5 +1,9 @@
 """The checks that compare an app's code with its offsets, changelogs and inputs on the cluster."""
 
+from dataclasses import replace
+from unittest.mock import Mock
+from uuid import UUID
+
 import pytest
 
 import flowlog as fl
@@ -14,7 +18,11 @@ from flowlog.streams.control.checks.history_checks import (
     unpassed_histories,
 )
 from flowlog.streams.control.checks.input_checks import input_problems, undeclared_histories
-from flowlog.streams.control.checks.lost_offsets import may_resume
+from flowlog.streams.control.checks.lost_offsets import (
+    may_resume,
+    read_changelog_ends,
+    recover_offsets,
+)
 from flowlog.streams.control.checks.state_changes import is_migrating, unfinished_walks
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.logs.connector_log import note_history_end
@@ -22,21 +30,25 @@ from flowlog.streams.control.logs.reset_lock import ResetLock, StateMove
 from flowlog.streams.control.planning.change_plan import advised_findings
 from flowlog.streams.control.resources.inventory import state_folders, take_inventory
 from flowlog.streams.control.resources.regrouped_rows import _is_same
+from flowlog.streams.control.startup.key_spelling import choose_spelling, keep_first_spelling
 from flowlog.streams.control.startup.starting import check_start
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.stored.erasures import ErasureProgress
-from flowlog.streams.stored.positions import NOTHING_READ, RowWalk, TaskPosition
-from flowlog.streams.topology.names import definition_topic, reset_topic
+from flowlog.streams.stored.positions import NOTHING_READ, RowWalk, TaskPosition, encode_position
+from flowlog.streams.topology.names import CRON_SUFFIX, cron_topic, definition_topic, reset_topic
 from flowlog.streams.topology.placement import Placement
+from flowlog.streams.topology.routing import with_placement
 from flowlog.streams.topology.row_paths import migrations_id
 from tests.streams.control.apps import built, copying, spending
 from tests.streams.control.bench import Bench, error, failing
 from tests.streams.runtime.small_apps import counting, joining, rekeying
 from tests.streams.simulation.shop import Origin, Target
 from tests.streams.spending import Cents, Euros
+from tests.streams.spying import spy
 
 SEEN, KEYED = "app-seen-changelog", "app-keyed-repartition"
 LATEST = ClientSettings(properties={"auto.offset.reset": "latest"})
@@ -580,3 +592,218 @@ def test_the_inventory_tells_the_kinds_of_offsets_apart(tmp_path):
     assert found.producers == ("worker",)
     (folder := tmp_path / "worker-1" / "app").mkdir(parents=True)
     assert state_folders(tmp_path, "app") == (folder,)
+
+
+@pytest.mark.parametrize(
+    ("is_merged", "key", "resumes"), [(False, b"k", True), (True, None, True), (True, b"k", False)]
+)
+def test_lost_offsets_stay_lost_where_records_wait_that_are_read_by_time(is_merged, key, resumes):
+    admin = Bench()
+    topology = admin.run(built(lambda app, x: x.by(str, name="keyed").count(name="seen")))
+    topology = replace(topology, sorted_before=frozenset([KEYED] * is_merged))
+    admin.write(KEYED, b"read", key)
+    note_inputs(admin, SEEN, **{KEYED: 1})
+    admin.delete_group("app")
+    inventory = admin.inventory(topology)
+    recover_offsets(admin, topology, inventory, read_changelog_ends(admin, topology, inventory))
+    assert admin.offsets() == ({Partition(KEYED, 0): 1} if resumes else {})
+
+
+def test_offsets_are_not_recovered_for_a_topic_that_was_created_anew():
+    admin = Bench()
+    topology = admin.run(counting())
+    note_inputs(admin, SEEN, **{"in": 1})
+    admin.cluster.create_topic("in", 1)
+    before = admin.cluster.change_count
+    assert (check_start(admin, topology).positions, admin.cluster.change_count) == ({}, before)
+
+
+def test_a_recovered_task_may_not_have_finished_its_migration():
+    admin = Bench()
+    topology = admin.run(spending(Cents, migrates=True))
+    note_inputs(admin, "app-spent-changelog", **{"in": 1})
+    admin.delete_group("app")
+    inventory = admin.inventory(topology)
+    recover_offsets(admin, topology, inventory, read_changelog_ends(admin, topology, inventory))
+    found = admin.positions("app")["in", 0]
+    assert (found.definition, found.stream_time_ms) == ("", -1)
+
+
+@pytest.mark.parametrize(
+    ("has_run", "has_sink", "migrates", "locks_out"),
+    [
+        (True, True, True, True),
+        (False, True, True, False),
+        (True, False, True, False),
+        (True, True, False, False),
+    ],
+)
+def test_a_migration_locks_out_the_sinks_of_earlier_releases(
+    has_run, has_sink, migrates, locks_out
+):
+    def more(spent):
+        spent.to(Target(None), name="copy") if has_sink else spent.to("out")
+
+    admin = Bench()
+    if has_run:
+        admin.run(spending(Euros, more=more))
+    topics = AppTopics(
+        admin, spending(Cents if migrates else Euros, migrates=migrates, more=more).topology()
+    )
+    assert (topics.may_migrate, "app.versions" in admin.partition_counts()) == (migrates, locks_out)
+
+
+def test_a_start_refuses_a_grown_input_only_in_the_live_version_and_warns_of_a_history(caplog):
+    admin = Bench(**{"in": 4})
+    place(admin, range(40), 2)
+    with pytest.raises(StateError, match="fewer partitions"):
+        AppTopics(admin, counting().topology())
+    AppTopics(admin, counting().topology(), is_live=False)
+    with pytest.raises(StateError, match="has not ended"):
+        AppTopics(admin := Bench(), historic().topology(), is_live=False)
+    AppTopics(admin, historic().topology())
+    assert "windows keeps only the last" in caplog.text
+    note_history_end(admin := Bench(past=1), "app", "past")
+    with pytest.raises(StateError, match="was loaded as a history"):
+        AppTopics(admin, historic(history=False).topology())
+
+
+@pytest.mark.parametrize(
+    ("at_ms", "key", "waits"), [(0, UUID, True), (1, UUID, False), (0, int, False)]
+)
+def test_the_spelling_of_keys_is_looked_up_again_right_after_a_conversion(at_ms, key, waits):
+    admin, app = Bench(), fl.App("app")
+    app.topic("in", key=key, value=int).count(name="seen")
+    topology, started_s = admin.run(app, at_ms=at_ms), admin.clock.now_s
+    choose_spelling(admin, topology, admin.inventory(topology))
+    assert admin.clock.now_s - started_s == RECHECK_AFTER_S * waits
+    keep_first_spelling(admin, topology)
+    assert ("app.key-spelling" in admin.partition_counts()) is (key is UUID)
+    choose_spelling(admin, topology, admin.inventory(topology))
+    assert admin.clock.now_s - started_s == RECHECK_AFTER_S * waits
+
+
+@pytest.mark.parametrize(
+    ("needs", "routed", "is_refused"),
+    [
+        ({}, {0: 1, 1: 1}, False),
+        ({"window": fl.tumbling(10)}, {0: 1, 1: 1}, True),
+        ({"window": fl.tumbling(10)}, {0: 1}, False),
+    ],
+)
+def test_windows_are_not_backfilled_from_several_partitions_in_turn(needs, routed, is_refused):
+    def add(app, numbers):
+        numbers.count(name="seen")
+        numbers.count(name="new", backfill=True, **needs)
+
+    admin, placement = Bench(), Placement(1, 2)
+    old = with_placement(counting().topology(), placement)
+    [topic] = (one.name for one in old.internal_topics if one.kind == "repartition")
+    admin.run(Mock(topology=lambda: old), partitions=2, offset=1, routed={topic: routed})
+    topology = with_placement(built(add).topology(), placement)
+    found = advised_findings(topology, admin.inventory(topology))
+    assert ["in order" in one.message for one in found] == [True] * is_refused
+
+
+def test_a_table_that_comes_back_behind_a_new_key_cannot_be_backfilled_again():
+    def add(app, numbers):
+        numbers.by(str, name="keyed").count(name="seen", backfill=True)
+
+    admin = Bench()
+    admin.run(built(add), offset=1)
+    assert findings(admin, built(add)) == []
+    admin.run(copying(), offset=2)
+    assert ["rows of an earlier run" in one.message for one in findings(admin, built(add))] == [
+        True
+    ]
+
+
+def regrouping(key, window=None):
+    def add(app, numbers):
+        rows = numbers.count(name="rows", **({"window": window, "emit": "close"} if window else {}))
+        rows.group_by(key, name="by").count(name="groups")
+
+    return built(add)
+
+
+def by_parity(count: int) -> str:
+    return "odd" if count % 2 else "even"
+
+
+def by_last_bit(count: int) -> str:
+    return ("even", "odd")[count & 1]
+
+
+@pytest.mark.parametrize(
+    ("groups", "fits"),
+    [
+        ({b"odd": b"2", b"even": b"1"}, True),
+        ({b"odd": b"2", b"even": b"1", b"gone": None, b"empty": b"0"}, True),
+        ({b"odd": b"2", b"even": b"2"}, False),
+        ({b"odd": b"2"}, False),
+        ({b"odd": b"2", b"even": b"1", b"other": b"1"}, False),
+        ({b"odd": b"2", b"even": b"no number"}, False),
+    ],
+)
+def test_a_new_key_function_fits_if_it_gives_the_stored_groups(groups, fits, caplog):
+    admin = Bench()
+    admin.run(regrouping(by_parity))
+    for key, value in (b"a", b"1"), (b"b", b"2"), (b"c", b"3"), (b"d", b"4"), (b"d", None):
+        admin.write("app-rows-changelog", key, value=value)
+    for key, value in groups.items():
+        admin.write("app-groups-changelog", key, value=value)
+    for name in "rows", "groups":
+        note_inputs(admin, f"app-{name}-changelog", **{"in": 0})
+    asked, topology = spy(admin, "stable_offsets"), regrouping(by_last_bit).topology()
+    assert admin.inventory(topology).unaffected_groups == ({"groups"} if fits else set())
+    assert caplog.text.count("groups fails on its rows") == (b"no number" in groups.values())
+    looks = [call for call in asked.call_args_list if len(call.args[0]) == 3]
+    assert len(looks) == (1 if fits or caplog.text else 2)
+    admin.delete_topic("app-by-repartition")
+    assert not admin.inventory(topology).unaffected_groups
+
+
+def test_the_groups_of_windows_cannot_be_checked():
+    admin = Bench()
+    admin.run(regrouping(by_parity, fl.tumbling(10)))
+    assert not admin.inventory(
+        regrouping(by_last_bit, fl.tumbling(10)).topology()
+    ).unaffected_groups
+
+
+def test_a_migration_and_a_backfill_from_rows_need_the_apps_commits():
+    def more(spent):
+        spent.group_by(bool, name="by").count(name="n", backfill=True)
+
+    admin = Bench()
+    admin.run(spending(Euros))
+    assert findings(admin, spending(Euros, more=more)) == []
+    admin.delete_group("app")
+    assert [one.subject for one in findings(admin, spending(Cents, migrates=True))] == ["spent"]
+    found = findings(admin, spending(Euros, more=more))
+    assert [one.message for one in found] == ["n cannot be backfilled: the app's commits are lost"]
+
+
+def test_the_topic_of_a_cron_is_the_apps_only_while_it_is_empty():
+    admin, topics = Bench(), [cron_topic("app", name + CRON_SUFFIX) for name in "abc"]
+    admin.commit(
+        topics[0],
+        0,
+        metadata=encode_position(TaskPosition(stores=("x", "a" + CRON_SUFFIX), offset=0)),
+    )
+    admin.commit(
+        topics[1], 1, metadata=encode_position(TaskPosition(stores=("b" + CRON_SUFFIX,), offset=1))
+    )
+    admin.commit(topics[2], 0, stores=("a" + CRON_SUFFIX,))
+    assert take_inventory(admin, "app").cron_topics == {topics[0]}
+
+
+def test_only_unused_topics_that_the_app_has_named_are_abandoned():
+    admin = Bench(**{"app-foreign-changelog": 1})
+    admin.run(rekeying())
+    admin.run(counting())
+    del admin.cluster.group("app").offsets[KEYED, 0]
+    topology = copying().topology()
+    assert admin.inventory(topology).abandoned_topics == ["app-latest-changelog", SEEN]
+    admin.commit(KEYED, 0)
+    assert KEYED in admin.inventory(topology).abandoned_topics

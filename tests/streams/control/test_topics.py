@@ -317,3 +317,67 @@ def test_a_gap_in_a_joined_table_is_looked_into_now_and_then(answer, pause_s, lo
         admin.clock.advance(after_s)
         check("other", 1, compaction.FRESH_MS)
     assert (counts, (noted_losses() - before)["joined_rows"]) == ([0, 0, 0, 1, 1, 2], losses)
+
+
+@pytest.mark.parametrize(
+    ("behind_s", "answer", "pause_s", "losses"),
+    [
+        (40, False, 60, 0),
+        (99.5, True, compaction.CHECK_S, 0),
+        (100, False, compaction.CHECK_S, 0),
+        (100, True, compaction.RETRY_S, 2),
+        (100, error(), compaction.RETRY_S, 0),
+    ],
+)
+def test_a_lag_is_compared_with_the_time_for_deletes_again_when_it_could_be_too_long(
+    behind_s, answer, pause_s, losses
+):
+    admin, app, before, counts = Bench(), fl.App("app"), noted_losses(), []
+    app.table("in", value=int)
+    watch = compaction.CompactionWatch(admin, admin.run(app))
+    admin.alter_topic("in", {"delete.retention.ms": "100000"})
+    admin.is_compacted, asked = Mock(side_effect=[answer] * 2), spy(admin, "topic_settings")
+    for after_s in 0, pause_s - 0.5, 0.5:
+        admin.clock.advance(after_s)
+        watch.check(
+            "in", 0, 1, [Message("in", 0, 2, (b"k", b"1", 1, None, None))], behind_s=behind_s
+        )
+        counts.append(asked.call_count)
+    assert (counts, (noted_losses() - before)["deletes"]) == ([1, 1, 2], losses)
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_changed"),
+    [
+        ({}, True),
+        ({"cleanup.policy": "compact", "delete.retention.ms": "86400000"}, True),
+        ({"cleanup.policy": "compact", "delete.retention.ms": "86399999"}, False),
+        ({"cleanup.policy": "compact"}, False),
+        ({"segment.bytes": ""}, False),
+    ],
+)
+def test_a_topic_that_drops_deletes_early_keeps_its_large_segments(settings, is_changed):
+    admin = Bench(t=1)
+    admin.cluster.settings["t"] = {"segment.bytes": str(segment_sizes.BROKERS_DEFAULT), **settings}
+    admin.has_own_setting = lambda *_: False
+    segment_sizes.fit_segment_sizes(admin, ["t"])
+    assert (admin.topic_settings("t")["segment.bytes"] == str(segment_sizes.SIZES[0])) is is_changed
+
+
+def test_a_start_fits_the_segments_and_counts_the_replicas_of_internal_topics(caplog):
+    admin, changelog = Bench(), "app-seen-changelog"
+    topology = admin.run(counting())
+    admin.alter_topic(changelog, {"segment.bytes": str(segment_sizes.BROKERS_DEFAULT)})
+    admin.has_own_setting = lambda *_: False
+    admin.describe_cluster = lambda: ClusterShape("", 3, {changelog: 1})
+    prepare_topics(admin, topology)
+    assert admin.topic_settings(changelog)["segment.bytes"] == str(segment_sizes.SIZES[0])
+    assert "only one of the 3 brokers" in caplog.text
+
+
+def test_topics_without_a_count_get_the_brokers_default():
+    admin = Bench()
+    made = spy(admin, "create_topic")
+    prepare_topics(admin, counting(on_error=fl.dlq()).topology())
+    counts = {call.args[0].name: call.args[0].partition_count for call in made.call_args_list}
+    assert counts == {"in": -1, "app-dlq": -1, "app-seen-changelog": 1}

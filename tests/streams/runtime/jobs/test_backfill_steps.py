@@ -10,6 +10,7 @@ from flowlog.client.bounded import NO_END
 from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.command_records import VERSION
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.jobs import backfill
 from flowlog.streams.runtime.jobs.backfill import BackfillJob
 from flowlog.streams.runtime.jobs.backfill_ranges import Backfills
@@ -445,3 +446,58 @@ def test_a_history_behind_a_new_key_waits_for_each_writer(start, second, is_writ
         job.poll([share])
     assert share.ends == {"past": {KEYED: 2} if is_written else None}
     assert job.need(share) is None
+
+
+def test_one_reader_serves_the_tasks_that_come_and_go(start, monkeypatch):
+    monkeypatch.setattr(backfill, "BATCH_RECORDS", 2)
+    run = start(filling(), FIRST, SECOND)
+    for part in FIRST, SECOND:
+        run.write(part, 5)
+    job, shares = job_of(run, BackfillJob), [due(run, 5, task=one) for one in run.tasks.values()]
+    opened = spy(run.session.links.admin, "open_reader")
+    for chosen in shares[:1], [], shares[1:], shares[:1]:
+        job.run(chosen, never)
+    assert ([one.pending[0].offset for one in shares], opened.call_count) == ([4, 2], 1)
+
+
+def test_a_backfill_whose_first_record_is_in_an_open_transaction_skips_nothing(start):
+    run, job, share = behind(start, count=0)
+    end = run.hide(FIRST, 2)
+    for _ in range(2):
+        job.run([share], never)
+    assert share.pending[0].offset == 0
+    end()
+    job.run([share], never)
+    assert counted(run) == 2
+
+
+def test_a_backfill_in_a_repartitioned_app_takes_only_its_own_keys(start):
+    run = start(filling(), FIRST)
+    run.write(SECOND, 3)
+    keys = [b"%d" % n for n in range(8)]
+    for key in keys:
+        run.write(SECOND, row=(key, b"1", 5, None, None))
+    last = TaskPosition(stores=("new",), backfills=(Backfill("in", ("new",), 3, END_UNKNOWN, 1),))
+    job_of(run, BackfillJob).run([due(run, 0, last)], never)
+    table = run.task.pipeline.stage_of(run.task.sub_topology.stores[0]).operator
+    assert [bool(table.lookup(x)) for x in keys] == [partition_of(x, 2) == 0 for x in keys]
+
+
+def test_each_backfill_has_its_own_targets(start):
+    app = fl.App("app")
+    numbers = app.topic("in", value=int)
+    for name in "new", "later":
+        numbers.count(name=name, backfill=True)
+    run = start(app, FIRST)
+    run.write(FIRST, 5)
+    share = due(
+        run,
+        5,
+        TaskPosition(commit_number=1, stores=("new",), backfills=(Backfill("in", ("new",), 2, 4),)),
+    )
+    for names in {"new", "later"}, {"later"}:
+        share.written()
+        assert (share.incomplete, share.holds_input) == (names, True)
+        job_of(run, BackfillJob).run([share], never)
+    tables = {x.name: run.task.pipeline.stage_of(x).operator for x in run.task.sub_topology.stores}
+    assert {name: one.lookup(b"k") for name, one in tables.items()} == {"new": 2, "later": 5}

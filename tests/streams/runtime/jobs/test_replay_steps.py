@@ -295,3 +295,36 @@ def test_a_letter_goes_to_the_task_that_has_its_key_after_a_repartitioning(start
     )
     assert place_of(edited(letter, topic="gone"), topology, counts) == ("gone", 0)
     assert place_of(early(of_timer), topology, counts) is None
+
+
+def test_a_letter_whose_step_no_longer_gets_the_source_record_is_refused(start):
+    def more(app, checked, numbers):
+        @app.stream(checked)
+        def after(number: int) -> None: ...
+
+    app = Failing(start, more)
+    state, note = app.outcome(app.letters[0].with_fields(step="after"))
+    assert (state, note.endswith("another step has been put before it")) == ("refused", True)
+
+
+def test_a_replay_gives_its_step_the_key_value_and_headers_that_the_letter_has_kept(start):
+    def more(app, checked, numbers):
+        checked.to("out")
+
+    app = Failing(start, more)
+    first, second, _ = app.letters
+    app.outcome(edited(first, key=b"kept", value=b"7", headers=(("h", b"1"),), time_ms=9))
+    app.outcome(second)
+    found = {
+        x.key(): (x.value(), x.headers(), x.timestamp()[1]) for x in app.run.cluster.read("out")
+    }
+    assert found == {b"kept": (b"7", [("h", b"1")], 9), b"k": (b"1", None, 5)}
+
+
+def test_a_letter_without_a_source_record_keeps_its_input_when_it_fails_again(start):
+    app = Failing(start)
+    app.is_broken = True
+    letter = edited(app.letters[0], key=b"kept", value=b"7").with_fields(offset="")
+    assert app.outcome(letter) == ("replayed", "it failed again, and is a new letter")
+    again = app.store.read()[-1]
+    assert (again.origin, again.step_value) == (None, b"7")

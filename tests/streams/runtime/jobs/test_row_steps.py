@@ -1,5 +1,6 @@
 """The steps of the jobs that go through stored rows: erasures, resyncs and migrations."""
 
+from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +14,7 @@ from flowlog.streams.runtime.jobs.erasure import ErasureJob, ErasureShare
 from flowlog.streams.runtime.jobs.job import Need
 from flowlog.streams.runtime.jobs.migration import MigrationJob
 from flowlog.streams.runtime.jobs.resync import ResyncJob, ResyncShare
+from flowlog.streams.state.entry import pack_value
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
 from flowlog.streams.stored.positions import (
@@ -24,8 +26,10 @@ from flowlog.streams.stored.positions import (
 )
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
 from flowlog.streams.topology.row_paths import target_name
+from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.bench import always, away, job_of, never, next_pass, set_role
 from tests.streams.runtime.small_apps import FIRST, SECOND
+from tests.streams.spending import Cents, Euros
 from tests.streams.spying import spy
 
 
@@ -451,3 +455,78 @@ def test_a_migration_keeps_its_table_from_queries_and_waits_for_the_cluster(star
     assert job.need(share) is None
     admin.positions = working
     assert job.need(share) is Need.COMMIT
+
+
+@pytest.mark.parametrize("kind", ["topic", "fold", "foreign key"])
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_a_correction_compares_each_kind_of_table_with_its_own_changelog(kind, has_changed):
+    app = fl.App("app", partitions=1)
+    rows, names = app.topic("in", key=str, value=int), app.table("names", key=str, value=int)
+    if kind == "fold":
+        table = rows.count(name="t")
+    elif kind == "topic":
+        table = rows.to_table(name="t")
+    else:
+
+        @app.join(app.table(rows), names, fk=lambda number: "parent")
+        def t(number: int, other: int) -> int:
+            return number
+
+        table = t
+    table.to("out")
+    with closing(WorkerSimulation(app, 0, faults=Faults(slows_workers=False))) as simulation:
+        cluster = simulation.cluster
+        simulation.start_workers(1)
+        for topic, key in ("names", b"parent"), ("in", b"a"), ("in", b"b"):
+            simulation.write(topic, (key, b"1", 5, None, None))
+        simulation.settle(0.5)
+        cluster.topics["old"], cluster.topic_ids["old"] = (
+            [cluster.log("app-t-changelog", 0).copy()],
+            "old",
+        )
+        if has_changed:
+            simulation.write("in", (b"b", b"3", 5, None, None))
+            simulation.settle(0.5)
+        before = len(cluster.read("out"))
+        earlier = EarlierTable("old", kind if kind == "foreign key" else "keyed")
+        request_resyncs(simulation.admin, "app", [Resync("t", earlier=earlier)], "id")
+        simulation.settle(2.5)
+        assert [one.key() for one in cluster.read("out")[before:]] == [b"b"] * has_changed
+
+
+@pytest.mark.parametrize("is_over", [always, never])
+def test_a_migration_converts_each_row_once_and_names_the_row_that_fails(start, is_over):
+    def convert(old: Euros) -> Cents:
+        if old.euros == 3 and is_broken:
+            raise ValueError("three")
+        return Cents(old.euros * 100)
+
+    app, is_broken = fl.App("app"), True
+
+    @app.table(app.topic("in", key=str, value=int))
+    def spent(state: Cents, euros: int) -> Cents:
+        return state
+
+    spent.migrate(convert)
+    run = start(app, FIRST)
+    store, [node] = run.task.stores["spent"], run.task.sub_topology.stores
+    rows = [(b"k%d" % n, pack_value(n, b'{"euros":%d}' % n)) for n in range(1, 5)]
+    store.write(rows, store.position())
+    share = job_of(run, MigrationJob).join(
+        run.task, TaskPosition(walks=(RowWalk("spent", node.migrations[0].id),))
+    )
+    share.start()
+    while share.pending:
+        try:
+            share.advance(is_over)
+        except StateError as error:
+            is_broken = not str(error).endswith("at key 'k3': ValueError: three")
+            if is_broken:
+                raise
+        run.session.committer.commit()
+    logged = [
+        (x.key(), x.value(), x.timestamp()[1]) for x in run.cluster.read("app-spent-changelog")
+    ]
+    wanted = [(b"k%d" % n, b'{"cents":%d00}' % n, n) for n in range(1, 5)]
+    assert ([one for one in logged if one[0] != INPUTS_KEY], is_broken) == (wanted, False)
+    assert store.get(b"k4") == pack_value(4, b'{"cents":400}')
