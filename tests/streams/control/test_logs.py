@@ -50,8 +50,8 @@ from flowlog.streams.stored.positions import ResyncProgress, ResyncStep
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import Definition, StoreDefinition
-from flowlog.streams.topology.names import types_topic
-from flowlog.streams.transports.memory.log import Message
+from flowlog.streams.topology.names import definition_topic, types_topic
+from flowlog.streams.transports.memory.log import Message, Transaction
 from tests.streams.control.bench import Bench, error, failing
 from tests.streams.simulation.shop import Origin, Target
 from tests.streams.spying import spy
@@ -405,3 +405,39 @@ def test_a_source_is_asked_for_its_type_until_it_states_one():
         admin.clock.advance(60)
         publisher.maybe_publish(has_records=True)
     assert (asked[3:], set(log.read().current)) == ([120], {("rows", True)})
+
+
+def test_a_record_without_a_value_is_no_definition():
+    admin = Bench()
+    admin.write(definition_topic("app"), None, value=None)
+    assert (upgrade_time_ms(admin, "app"), read_definitions(admin, "app")) == (None, ())
+
+
+def test_a_log_goes_on_after_entries_that_were_deleted():
+    admin = Bench()
+    log = numbers(admin, 1, 2)
+    admin.trim("log", 1)
+    assert log.read().entries == [2]
+
+
+def test_a_read_discards_the_answer_that_a_poll_waits_for():
+    admin, answer = Bench(), Future()
+    log = numbers(admin, 1)
+    admin.in_background = lambda call: answer
+    log.poll()
+    log.read()
+    answer.set_result({})
+    log.poll()
+    assert log.entries == [1]
+
+
+def test_a_poll_passes_the_marker_of_a_transaction_and_is_closed_once():
+    admin, transaction = Bench(log=1), Transaction(0)
+    admin.cluster.write("log", (None, b"1", 0, None, None), 0, transaction)
+    admin.cluster.end_transaction(transaction, is_aborted=False)
+    admin.open_reader = Mock(return_value=Mock(wraps=admin.open_reader()))
+    log = numbers(admin)
+    log.poll()
+    log.close()
+    log.close()
+    assert (log.next_offset, admin.open_reader.return_value.close.call_count) == (2, 1)

@@ -28,7 +28,9 @@ from flowlog.streams.control.logs.placement_log import PlacementLog
 from flowlog.streams.control.logs.reset_lock import ResetLock, read_attempts
 from flowlog.streams.control.planning.change_plan import plan_change, plan_return
 from flowlog.streams.control.planning.change_survey import survey_change
+from flowlog.streams.control.planning.planned_parts import planned_parts
 from flowlog.streams.control.planning.rebuild_input import InputFacts, input_gaps
+from flowlog.streams.control.planning.rebuild_plan import RebuildFacts, RebuildOptions, plan_rebuild
 from flowlog.streams.control.resources.app_acls import app_acls, covering_prefix, letter_acls
 from flowlog.streams.control.resources.letters import AppLetters, drop_erased_letters
 from flowlog.streams.dead_letters import SinkRecord
@@ -37,6 +39,7 @@ from flowlog.streams.queries.texts import key_from_text
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
 from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, RowWalk
 from flowlog.streams.stored.versions import PreviousVersion, Versions
+from flowlog.streams.topology.names import definition_topic
 from flowlog.streams.topology.placement import Placement
 from tests.streams.control.apps import built, copying, spending
 from tests.streams.control.bench import MEMBER, Bench, failing, letter
@@ -817,3 +820,55 @@ def test_a_key_must_fit_some_table():
     with pytest.raises(ConfigError, match="no table has keys of this type"):
         forget_plan(topology)
     assert forget_plan(topology, "7").request.is_everywhere
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_an_obstacle_that_will_pass_leads_to_no_reset(version):
+    admin = Bench()
+    admin.run(shop())
+    admin.delete_topic(definition_topic("app"))
+    plan = survey_change(admin, shop(extra={}, version=version).topology())
+    assert "reset" not in plan.command
+    assert actions(plan).get("ledger") is None
+
+
+def test_after_a_reset_only_the_sinks_of_steps_get_their_results_again():
+    app = fl.App("app")
+    numbers = app.topic("in", key=str, value=int)
+    numbers.to(Target(None), name="direct")
+    numbers.filter(bool, name="some").to(Target(None), name="ledger")
+    numbers.count(name="seen").to(Target(None), name="copy")
+    admin = Bench()
+    topology = app.topology()
+    for live, action in (
+        (admin.inventory(topology), "fill"),
+        (admin.inventory(admin.run(app)), "correct"),
+    ):
+        parts = planned_parts(topology, live, [], (), "reset")
+        found = {one.name: one.action for one in parts if one.kind == "sink"}
+        assert found == {"direct": "keep", "ledger": "correct", "copy": action}
+        assert parts[0].reason == ("it is new" if action == "fill" else "it is part of the reset")
+
+
+def test_a_refusal_of_the_cluster_comes_before_a_rebuild_and_a_rebuild_before_a_warning():
+    admin, refusal = Bench(), StateError("no", code="NO", hint="mend it", try_command="mend")
+    live, facts = admin.inventory(admin.run(shop())), InputFacts({}, {}, {})
+    for version in 1, 2:
+        plan = plan_change(shop(size=20, version=version).topology(), live, facts, [], [refusal])
+        assert (plan.hint, plan.command, plan.can_start) == ("mend it", "mend", False)
+
+
+def test_a_rebuild_notes_the_changes_of_the_tables_that_it_keeps():
+    admin = Bench()
+    live = admin.inventory(admin.run(shop()))
+    facts = RebuildFacts(Versions(), live, {"in"}, (), (), live, InputFacts({}, {}, {}))
+    topology = shop(factor=2, version=2).topology()
+    notes = [
+        plan_rebuild(topology, facts, RebuildOptions(tables=[x])).notes for x in ("seen", "sums")
+    ]
+    assert [[one[:26] for one in each] for each in notes] == [
+        ["sums has changed, and keep"],
+        ["windows that are past the "],
+    ]
+    with pytest.raises(ConfigError, match="no table 'a'"):
+        plan_rebuild(topology, facts, RebuildOptions(tables=["b", "a"]))

@@ -36,7 +36,7 @@ from flowlog.streams.control.planning.rebuild_plan import (
     unfit_stores,
 )
 from flowlog.streams.control.resources.letters import READ_AGAIN, AppLetters, read_again
-from flowlog.streams.dead_letters import SinkRecord
+from flowlog.streams.dead_letters import Letter, SinkRecord
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.failures import record_of
@@ -675,3 +675,54 @@ def test_a_live_version_in_an_unknown_state_cannot_hand_over(change, reason):
     change(admin)
     with pytest.raises(StateError, match=reason):
         check_handover(code().topology(), admin.inventory(topology), ())
+
+
+def test_a_replay_waits_its_whole_time_without_news():
+    admin, store = stored(letter())
+    letters, started_s = store.read(), admin.clock.now_s
+    store.replay(letters, 0)
+    admin.clock.on_sleep = lambda duration_s: admin.clock.advance(1)
+    store.outcomes(letters, 3)
+    assert admin.clock.now_s == started_s + 3
+
+
+def test_a_letter_of_an_early_release_is_stranded_and_not_deferred():
+    early = Letter("0-0", replace(letter().record, headers=())).with_fields(step="checked")
+    assert (carrier().deferred([early]), carrier().stranded([early])) == ((), [early])
+    assert not carrier().may_be_missed(early, InputFacts({}, {}, {}))
+    carrier().refuse_backfilled([early])
+    early = early.with_fields(topic="in", partition="0", offset="0")
+    positions = [
+        TaskPosition(backfilled=(Backfill("in", ("sink",), 0, 1, 0),), sinks={"sink": True})
+    ]
+    [found] = inputs_after_reset("app", [early], positions).values()
+    assert (found.topic, found.partition, found.filled, bool(found.obstacle)) == (
+        "in",
+        0,
+        ("sink",),
+        True,
+    )
+
+
+def test_a_letter_cannot_follow_its_topic_to_other_partitions():
+    topology = built(lambda app, x: x.by(str, name="by").count(name="a"), version=2).topology()
+    old, new = "app-by-repartition", "app.v2-by-repartition"
+    found = LetterCarrier(topology, "app", (), (), []).carried(
+        letter("a", topic=old), None, {old: 1, new: 2}
+    )
+    assert (found.topic, "other partitions" in found.obstacle) == (new, True)
+
+
+def test_a_build_compares_with_the_ends_of_a_few_seconds_ago_and_checks_its_input_as_often(
+    monkeypatch,
+):
+    def progress(admin, group, aggregates=()):
+        return replace(stage.progress(admin, group), ends={IN: 4})
+
+    stage = Stage(monkeypatch)
+    monkeypatch.setattr(rebuild, "progress_of", progress)
+    monkeypatch.setattr(rebuild, "refuse_gaps", check := Mock())
+    with pytest.raises(KeyboardInterrupt):
+        stage.run(limit_s=25)
+    assert check.call_count == pytest.approx(25 / rebuild.BACKLOG_S, abs=1)
+    assert sum("which has 1," in one for one in stage.reports) == 2

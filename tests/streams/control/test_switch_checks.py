@@ -439,3 +439,14 @@ def test_open_sessions_that_only_one_version_has_are_counted(time_ms, old, new, 
         admin.write(f"{app}-t-changelog", *keys)
     found = [*PendingResults(admin, topology, "app", ()).differences()]
     assert [tuple(map(int, re.findall(r"\d+", one))) for one in found] == [counts] * bool(counts)
+
+
+def test_a_group_that_does_not_exist_has_no_progress():
+    assert progress_of(Mock(describe_group=lambda group: None), "app") == VersionProgress()
+
+
+def test_a_switch_without_failures_warns_of_none_and_creates_no_topic(caplog):
+    admin, topology = both()
+    before = admin.partition_counts()
+    assert BuildFailures(admin, topology, BUILDING).prepare_switch("s") == 0
+    assert (caplog.text, admin.partition_counts()) == ("", before)

@@ -7,7 +7,7 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.ports import CommitRefusedError, MetadataTooLargeError
+from flowlog.streams.ports import OFFSET_UNKNOWN, CommitRefusedError, MetadataTooLargeError
 from flowlog.streams.runtime import committer, step_runner
 from flowlog.streams.runtime.commit_check import CommitsLostError
 from flowlog.streams.runtime.watchdog import BatchEndedError
@@ -332,3 +332,90 @@ def test_the_store_of_a_waiting_task_is_not_flushed(monkeypatch):
     bench.tasks[TWO].progress.needs_commit = True
     bench.step(after_s=committer.STORE_FLUSH_S)
     assert [one.call_count for one in flushes] == [0, 1]
+
+
+def test_a_leaving_task_is_not_flushed_in_the_middle_of_a_batch(monkeypatch):
+    bench = waiting(monkeypatch, after_state, 100)
+    flush = spy(bench.task, "flush")
+    with pytest.raises(BatchEndedError):
+        bench.session.committer.commit(released=[ONE])
+    flush.assert_not_called()
+
+
+def test_a_flush_goes_on_once_its_call_has_ended_and_a_leaving_task_names_no_worker(monkeypatch):
+    bench = waiting(monkeypatch, after_table, 1)
+    bench.run(2)
+    assert (bench.results(), bench.task.calls.owes_commit) == ([1], False)
+    bench.send(2)
+    bench.run(0.5)
+    bench.session.committer.commit(released=[ONE])
+    assert (bench.results(), bench.position(FIRST).member) == ([1, 2], "")
+
+
+def test_the_time_of_a_commit_includes_its_look_at_the_topics(start):
+    run = start(counting(), FIRST)
+    started_s, on_commit = run.now_s, spy(run.session.committer, "on_commit")
+    run.session.links.matches.refresh = lambda: run.cluster.clock.advance(2)
+    run.session.committer.commit(released=[ONE])
+    on_commit.assert_called_once_with(started_s)
+
+
+def test_a_stopping_worker_counts_the_time_that_its_checks_take(start):
+    def commit(offsets, member, give_up):
+        run.session.links.topics.maybe_check = lambda: run.cluster.clock.advance(99)
+        return not give_up()
+
+    run = start(counting(), FIRST)
+    run.step({FIRST: 1})
+    run.output.commit = commit
+    run.stop.set()
+    assert run.session.committer.commit() is False
+
+
+def test_a_commit_whose_topic_is_gone_waits_for_no_other_check(start):
+    def commit(offsets, member, give_up):
+        run.session.links.matches.check_commit = Mock(side_effect=refusal())
+        return not give_up()
+
+    run = start(counting(), FIRST)
+    run.step({FIRST: 1})
+    run.output.commit, check = commit, spy(run.session.links.topics, "maybe_check")
+    with pytest.raises(CommitRefusedError):
+        run.session.committer.commit()
+    check.assert_not_called()
+
+
+def test_no_step_is_flushed_once_the_cluster_has_lost_commits(start):
+    run = start(counting(), FIRST)
+    run.step({FIRST: 1})
+    run.input.last_error_s, flush = run.now_s, spy(run.task, "flush")
+    run.commit_for("app", FIRST, 0, TaskPosition(commit_number=1))
+    with pytest.raises(CommitsLostError):
+        run.session.committer.commit()
+    flush.assert_not_called()
+
+
+def test_new_tasks_learn_of_backlogs_before_their_first_commit(start, monkeypatch):
+    run = start(rekeying())
+    monkeypatch.setattr(committer, "detect_backlogs", lambda *_: run.points.append("backlogs"))
+    run.assign(FIRST)
+    run.step()
+    assert [one for one in run.points if one in ("backlogs", "committed")] == [
+        *("backlogs", "committed", "committed")
+    ]
+
+
+def test_a_commit_tells_the_steps_whether_to_release_what_they_hold_back(start, monkeypatch):
+    run = start(counting(), FIRST)
+    monkeypatch.setattr(type(run.session.links.guard), "releases_updates", True)
+    told = spy(run.task.pipeline, "set_releases_updates")
+    run.session.committer.commit(released=[ONE])
+    told.assert_called_once_with(True)
+
+
+def test_a_rollback_reads_a_topic_without_a_commit_from_its_start(start):
+    run = start(counting(), FIRST)
+    run.task.committed_offsets.clear()
+    seek = spy(run.input, "read_again")
+    run.session.committer.roll_back()
+    seek.assert_called_once_with({FIRST: OFFSET_UNKNOWN})

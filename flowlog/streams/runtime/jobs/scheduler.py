@@ -12,8 +12,8 @@ from flowlog.streams.stored.positions import TaskPosition
 
 from .job import Job, JobTools, Need
 
-WORK_S: Final = 0.25
-"""How long each job may work in one pass."""
+WORK_S: Final = 0.125
+"""How long each job may work in one pass. A record of another task may wait for three passes."""
 
 JobTable = Mapping[type[Job[Any]], Collection[type[Job[Any]]]]
 """The jobs in the order in which they run. Each waits while the jobs beside it hold a task's input."""

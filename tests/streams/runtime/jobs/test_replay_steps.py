@@ -16,8 +16,10 @@ from flowlog.streams.runtime.jobs.replayer import place_of
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, Versions
+from flowlog.streams.topology.names import replay_topic
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.routing import with_placement
+from tests.streams.control.bench import letter as make_letter
 from tests.streams.runtime.jobs.bench import always, away, job_of, never, set_role
 from tests.streams.runtime.small_apps import FIRST, SECOND
 from tests.streams.simulation.shop import Target
@@ -328,3 +330,49 @@ def test_a_letter_without_a_source_record_keeps_its_input_when_it_fails_again(st
     assert app.outcome(letter) == ("replayed", "it failed again, and is a new letter")
     again = app.store.read()[-1]
     assert (again.origin, again.step_value) == (None, b"7")
+
+
+@pytest.mark.parametrize(
+    ("step", "value", "note"),
+    [
+        ("timed", b"7", ""),
+        ("timed", b"x", "its time cannot be read"),
+        ("rekeyed", b"7", "only the source record"),
+    ],
+)
+def test_an_early_letter_gets_its_time_from_its_value(start, step, value, note, caplog):
+    app = fl.App("app", on_error=fl.dlq())
+    numbers = app.topic("in", key=str, value=int, ts=lambda number: number)
+
+    @app.stream(numbers, to="out")
+    def timed(number: int) -> int:
+        return number
+
+    @app.stream(numbers.by(str, name="keyed"))
+    def rekeyed(number: int) -> None: ...
+
+    run = start(app, FIRST)
+    run.cluster.create_topic(replay_topic("app"), 1)
+    letter = early(make_letter(step, value=value))
+    state = run.task.shares.of(ReplayShare).replayer.run(letter, 0, 0)
+    run.session.committer.commit(released=list(run.tasks))
+    assert (state, note in caplog.text) == ("refused" if note else "replayed", True)
+    assert [one.timestamp()[1] for one in run.cluster.read("out")] == [7] * (not note)
+
+
+def test_a_row_that_a_tables_topic_could_not_decode_is_not_replayed(start):
+    app = fl.App("app", on_error=fl.dlq())
+    app.table("in", key=str, value=int)
+    replayer = start(app, FIRST).task.shares.of(ReplayShare).replayer
+    assert replayer.run(make_letter("in"), 0, 0) == "refused"
+
+
+def test_an_early_letter_is_not_replayed_by_a_later_version(start, caplog):
+    app = fl.App("app", version=2, on_error=fl.dlq())
+
+    @app.stream(app.topic("in", value=int))
+    def checked(number: int) -> None: ...
+
+    replayer = start(app, FIRST, versions=Versions(live=2)).task.shares.of(ReplayShare).replayer
+    assert replayer.run(early(make_letter()), 0, 0) == "refused"
+    assert "which version" in caplog.text

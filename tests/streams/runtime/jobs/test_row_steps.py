@@ -1,6 +1,7 @@
 """The steps of the jobs that go through stored rows: erasures, resyncs and migrations."""
 
 from contextlib import closing
+from itertools import product
 from unittest.mock import Mock
 
 import pytest
@@ -14,6 +15,7 @@ from flowlog.streams.runtime.jobs.erasure import ErasureJob, ErasureShare
 from flowlog.streams.runtime.jobs.job import Need
 from flowlog.streams.runtime.jobs.migration import MigrationJob
 from flowlog.streams.runtime.jobs.resync import ResyncJob, ResyncShare
+from flowlog.streams.runtime.memory.disk import DiskStore
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
@@ -29,6 +31,7 @@ from flowlog.streams.topology.row_paths import target_name
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.bench import always, away, job_of, never, next_pass, set_role
 from tests.streams.runtime.small_apps import FIRST, SECOND
+from tests.streams.simulation.shop import Target
 from tests.streams.spending import Cents, Euros
 from tests.streams.spying import spy
 
@@ -351,7 +354,12 @@ def test_without_its_earlier_table_a_correction_starts_over_and_writes_all_rows(
 
 
 @pytest.mark.parametrize("end", ["the task leaves", "the log is deleted", "the job closes"])
-def test_the_copy_of_the_earlier_table_is_emptied_and_closed(start, end):
+def test_the_copy_of_the_earlier_table_is_emptied_and_closed(start, end, monkeypatch):
+    def clear(store, working=DiskStore.clear):
+        assert store.is_open
+        working(store)
+
+    monkeypatch.setattr(DiskStore, "clear", clear)
     resync = correcting(start)
     resync.step(Need.NOTHING)
     resync.step(Need.NOTHING)
@@ -530,3 +538,91 @@ def test_a_migration_converts_each_row_once_and_names_the_row_that_fails(start, 
     wanted = [(b"k%d" % n, b'{"cents":%d00}' % n, n) for n in range(1, 5)]
     assert ([one for one in logged if one[0] != INPUTS_KEY], is_broken) == (wanted, False)
     assert store.get(b"k4") == pack_value(4, b'{"cents":400}')
+
+
+def test_a_search_ends_when_its_erasure_needs_nothing_more_of_the_task(start):
+    erasing = Erasing(with_rows(start, window=fl.tumbling(10)), erasure(b"c", 5))
+    erasing.poll()
+    erasing.job.step(erasing.share, always)
+    erasing.run.task.committed_position = TaskPosition(erasure=ErasureProgress(5))
+    erasing.poll()
+    assert not erasing.run.task.shares.holds_time
+
+
+def test_a_search_begins_again_when_it_is_for_other_keys(start):
+    entries = erasure(b"a", 5, others=("app",)), erasure(b"c", 6)
+    erasing = Erasing(with_rows(start, window=fl.tumbling(10)), *entries)
+    erasing.poll()
+    erasing.job.step(erasing.share, always)
+    erasing.append(ErasureCut(5, 0, {}))
+    assert erasing.step() == [(b"a", None), (b"c", None)]
+
+
+def test_the_delete_of_an_update_that_is_held_back_comes_at_once_and_once(start):
+    erasing = Erasing(with_rows(start, emit=fl.every("1h")), erasure(b"a", 5))
+    assert erasing.step() == [(b"a", None)]
+    times = [one.timestamp()[1] for one in erasing.run.cluster.read("out") if not one.value()]
+    assert times == [5]
+
+
+def test_the_cut_of_an_erasure_has_the_inputs_and_sinks_but_no_repartition_topic(start):
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="by").count(name="seen").to(Target(None), name="copy")
+    erasing = Erasing(start(app, FIRST), erasure(b"a", 5))
+    run, paused = erasing.run, TaskPosition(offset=7, erasure=ErasureProgress(5, has_paused=True))
+    for part in product(("in", "app-by-repartition"), (0, 1)):
+        run.commit_for("app", part, 7, paused)
+    run.write(("app-copy-sink", 1))
+    erasing.poll()
+    ends = {topic: one for topic, (_, one) in erasing.log.read().cuts[0].ends.items()}
+    assert ends == {"in": (7, 7), "app-copy-sink": (0, 1)}
+
+
+def test_an_erasure_that_another_worker_has_ended_meanwhile_gets_no_second_cut(start):
+    erasing = Erasing(with_rows(start), erasure(b"a", 5))
+    for part in FIRST, SECOND:
+        erasing.run.commit_for("app", part, 0, TaskPosition(erasure=ErasureProgress(5, True)))
+    erasing.job._log.poll = lambda: None
+    erasing.log.append(ErasureCut(5, 0, {}))
+    erasing.poll()
+    assert erasing.log.read().next_offset == 2
+
+
+@pytest.mark.parametrize("has_other_windows", [False, True])
+def test_a_window_that_the_earlier_table_has_dropped_is_deleted_if_its_size_has_changed(
+    start, has_other_windows
+):
+    run = with_rows(start, "a", window=fl.tumbling(10))
+    key = next(x.key() for x in run.cluster.read("app-seen-changelog") if x.key()[:1] == b"a")
+    earlier = EarlierTable("old", "grid", has_other_windows=has_other_windows)
+    resync = Resyncing(run, Resync("seen", earlier=earlier), [(0, b"x" + key[1:], None, 5)])
+    resync.step(Need.NOTHING)
+    resync.step(Need.NOTHING)
+    assert resync.step(Need.COMMIT) == [(b"x", None)] * has_other_windows
+
+
+def test_a_task_without_a_partition_of_the_earlier_table_deletes_nothing(start):
+    app = fl.App("app")
+    app.topic("in", value=int).count(name="seen").to("out")
+    run = start(app, SECOND)
+    run.cluster.create_topic("old", 1)
+    run.write(("old", 0))
+    request_resyncs(
+        run.session.links.admin, "app", [Resync("seen", earlier=EarlierTable("old", "keyed"))], "id"
+    )
+    for _ in range(5):
+        run.step(after_s=1)
+    assert (run.position(SECOND).resync.step, run.sent) == (ResyncStep.WRITING, [])
+
+
+def test_a_resync_job_closes_its_log_and_keeps_a_request_that_is_under_way(start):
+    resync = correcting(start)
+    opened, close = (
+        spy(resync.run.session.links.admin, "open_reader"),
+        spy(resync.job._requests, "close"),
+    )
+    resync.step(Need.NOTHING)
+    resync.step(Need.NOTHING)
+    assert opened.call_count == 1
+    resync.job.close()
+    close.assert_called_once_with()
