@@ -7,9 +7,11 @@ as a start and an end each. Their states are in a bounded cache, and in the stor
 from __future__ import annotations
 
 import heapq
+from bisect import insort
 from collections import deque
 from collections.abc import Iterator
 from itertools import count
+from operator import attrgetter
 from typing import Any, Final
 
 from flowlog.streams.records import UNSET, Tombstone, Unset
@@ -44,6 +46,8 @@ from .fold import Fold
 from .rows import OnFailure
 from .windowed import Waiting, WindowedFold
 
+_START: Final = attrgetter("start_ms")
+_SPAN_BYTES: Final = 500  # a listed window without its state
 IN_STORE: Final = Unset()
 """The state of a window that is not in the cache."""
 
@@ -126,11 +130,7 @@ class SpanTable(WindowedFold):
 
     def _insert(self, span: Span) -> None:
         """List a new window."""
-        spans = self._spans.setdefault(span.key, [])
-        at = len(spans)
-        while at and spans[at - 1].start_ms > span.start_ms:
-            at -= 1
-        spans.insert(at, span)
+        insort(self._spans.setdefault(span.key, []), span, key=_START)
         heapq.heappush(self._open, (span.end_ms, next(self._number), span))
         self._cached_count += 1
 
@@ -240,6 +240,7 @@ class SpanTable(WindowedFold):
             span = closed.popleft()
             if not span.is_gone:
                 self._remove(span)
+        self._cached_count = self.cached_count()
         if self._cached_count > self.cache_entries:
             self._cached_count = len(self._dirty)
             for spans in self._spans.values():
@@ -247,6 +248,12 @@ class SpanTable(WindowedFold):
                     if not span.is_dirty:
                         span.value = IN_STORE
         self._expire(stream_time_ms)
+
+    def cached_count(self) -> int:
+        return min(self._cached_count, len(self._open) + len(self._closed))
+
+    def pinned_bytes(self) -> int:
+        return super().pinned_bytes() + _SPAN_BYTES * (len(self._open) + len(self._closed))
 
     def _flush_span(self, flushed: Flushed, span: Span) -> None:
         key = span_store_key(span.key, span.start_ms, span.end_ms)

@@ -81,8 +81,13 @@ class Pipeline:
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._written_changelogs: set[str] = set()
+        for name in stores:
+            if rewrite := around.rewrites.get((name, partition)):
+                rewrite.cancel()  # Its last rows may have been rolled back.
         self.is_migrating = False
         """While it is, no operator runs: it could not read its store."""
+        self.is_converting = False
+        """Likewise, while a store gives up its panes."""
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._flushed: dict[str, Flushed] = {}
@@ -97,7 +102,7 @@ class Pipeline:
         }
         self.operator_stages = list(self._operators)
         self.is_expiring = False
-        """Whether a step had expired rows left at the last commit."""
+        """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
         self.hold_times(held_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.takes_columns = False
@@ -258,9 +263,11 @@ class Pipeline:
 
         Returns False if it has to wait for async calls; call it again then.
         """
-        if self.is_migrating:
+        if self.is_migrating or self.is_converting:
             while self.migrated:
-                self._add_flushed(*self.migrated.popitem(), inputs)
+                name, flushed = self.migrated.popitem()
+                next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
+                self._add_flushed(name, flushed, inputs)
             return True
         first, self._flush_at = self._flush_at or 0, None
         for at, stage in enumerate(self._in_order[first:], first):
@@ -276,8 +283,15 @@ class Pipeline:
         self._flushed[name] = flushed
         if flushed.changelog:
             self._written_changelogs.add(name)
-            flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
-            self.outputs.add_to(self.changelog_of(name), self.id.partition, flushed.changelog)
+            topic, partition = self.changelog_of(name), self.id.partition
+            rewrite = self._around.rewrites.get((name, partition))
+            repeated = rewrite.step(flushed.changelog, self._around.wall_clock()) if rewrite else []
+            if rewrite and (repeated or rewrite.headers):
+                repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, rewrite.headers, None))
+                self.outputs.add_with_headers(topic, partition, repeated, rewrite.cancel)
+            else:
+                flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
+            self.outputs.add_to(topic, partition, flushed.changelog)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
@@ -290,15 +304,23 @@ class Pipeline:
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
-            if not self.is_migrating:
-                stage.written(self._around.memory)
-        self.is_expiring = any(one.operator.is_expiring for one in self.operator_stages)
+            if not (self.is_migrating or self.is_converting):
+                stage.written(self._around.memory, self._shrink)
+        self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
         if self.writer.traces is not None:
             self.writer.traces.committed()
+
+    def _shrink(self) -> None:
+        self.is_expiring = True
+
+    def release_memory(self) -> None:
+        """The task has ended."""
+        for stage in self.operator_stages:
+            self._around.memory.release(stage.memory_user)
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""

@@ -16,12 +16,12 @@ from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
-from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
-from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.budget import MemoryUse, StateMemory
+from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
+from flowlog.streams.topology.nodes import OperatorNode, StepContext, StoreNode, UserStateNode
 
 from .old_records import OldRecords
 
@@ -63,7 +63,7 @@ class OperatorStage:
         is_off: bool,
     ) -> None:
         """`late` has one function for each side. A step that `is_off` leaves its store alone."""
-        self.node = node
+        self.node, self.is_off = node, is_off
         self.operator = Operator() if is_off else node.build(context)
         self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
         self.now_ms = context.now_ms
@@ -84,7 +84,10 @@ class OperatorStage:
         self._context, self._old_records = context, old_records
         self._erased = Flushed()
         """The deletes of `erase` that the operator does not write itself."""
-        self._row_bytes = USUAL_ROW_BYTES
+        self._row_bytes = self.operator.row_bytes(())
+        self.memory_user = context.app, node.name, context.partition
+        form = node.layout.log_form if isinstance(node, StoreNode) and not is_off else None
+        self._log_form = form and form(context.stores[node.name])
 
     def process(self, stream_time_ms: int) -> None:
         if (held_ms := self.held_ms) is not None:
@@ -191,17 +194,51 @@ class OperatorStage:
             count += 1
         return count
 
-    def erase(self, row_keys: Collection[bytes], layout: StoreLayout, time_ms: int) -> None:
-        """See `Operator.erase`."""
+    def erase(
+        self,
+        rows: Mapping[bytes, bytes],
+        keys: Collection[bytes],
+        layout: StoreLayout,
+        time_ms: int,
+    ) -> None:
+        """Take the data of these keys out of these stored rows; see `Operator.erase`."""
         name, stores = self.node.name, self._context.stores
-        if not self.operator.erase(row_keys, time_ms):
-            for key in row_keys:
-                self._erased.changes.append((key, None))
-                self._erased.changelog.append((layout.changelog_key(key), None, time_ms))
-            self._build_on({**stores, name: WithoutRows(stores[name], row_keys)})
+        if not self.operator.erase(rows.keys(), time_ms):
+            for at, stored in rows.items():
+                rest = layout.value_without(at, unpack_value(stored)[1], keys)
+                self._erased.changes.append((at, rest and pack_value(time_ms, rest)))
+                self._erased.changelog.append((layout.changelog_key(at), rest, time_ms))
+            without = WithoutRows(stores[name], dict(self._erased.changes))
+            self._build_on({**stores, name: without}, self.now_ms)
 
-    def _build_on(self, stores: Mapping[str, Store]) -> None:
-        self.operator = self.node.build(replace(self._context, stores=stores, now_ms=self.now_ms))
+    def build_again(self) -> None:
+        """Its store has changed, and its operator has not run since it was built."""
+        is_due = self.operator.due is not None
+        self._build_on(self._context.stores, self._context.now_ms)
+        if is_due:
+            self.operator.resume_due(self._due_until_ms, self._due_count)
+
+    def _build_on(self, stores: Mapping[str, Store], now_ms: int) -> None:
+        may_use_new_layout = self.operator.may_use_new_layout
+        self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
+        self.operator.may_use_new_layout = may_use_new_layout
+
+    @property
+    def has_new_layout(self) -> bool:
+        """See `Operator.has_new_layout`."""
+        return self.operator.has_new_layout or bool(self._log_form and self._log_form.has_rows)
+
+    @property
+    def needs_commit(self) -> bool:
+        """Whether it has rows left to delete or to convert."""
+        has_names = self._log_form is not None and self._log_form.has_rows
+        return self.operator.is_expiring or (has_names and not self.operator.may_use_new_layout)
+
+    def to_log_form(self, flushed: Flushed) -> None:
+        """See `LogForm.write`."""
+        if self._log_form is not None:
+            is_allowed, step_rows = self.operator.may_use_new_layout, self.operator.step_rows
+            self._log_form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=step_rows)
 
     def flush(self, stream_time_ms: int) -> Flushed:
         """After `process`: emit updates, and return the changes for the commit to write.
@@ -226,22 +263,40 @@ class OperatorStage:
         elif had_due and self.operator.due is None:
             self._end_due()
         if flushed.changes:
-            self._row_bytes = row_bytes(flushed.changes)
-        flushed.changes += self._erased.changes
-        flushed.changelog += self._erased.changelog
+            self._row_bytes = self.operator.row_bytes(flushed.changes)
+        flushed.changes[:0] = self._erased.changes
+        flushed.changelog[:0] = self._erased.changelog
+        self.to_log_form(flushed)
         if self.operator.after_flush is not None:
             self.operator.after_flush(flushed, self.now_ms)
         if flushed.updates:
             self._then(flushed.updates)
         return flushed
 
-    def written(self, memory: StateMemory) -> None:
-        """The commit is done. The row cache is resized to fit the memory budget."""
+    def written(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
+        """The commit is done. The row cache is resized to fit the memory budget; see `MemoryUse`."""
         if self._erased.changes:
             self._erased = Flushed()
-            self._build_on(self._context.stores)
-        self.operator.cache_entries = memory.rows(self._row_bytes)
-        self.operator.written(self.now_ms)
+            self._build_on(self._context.stores, self.now_ms)
+        operator, row_bytes = self.operator, self._row_bytes
+        if (count := operator.cached_count()) is None:
+            operator.cache_entries = memory.rows(row_bytes)
+        else:
+            self._report(memory, shrink)
+            scale = operator.cache_scale
+            operator.cache_entries = memory.allowed_rows(self.memory_user, row_bytes, scale=scale)
+        operator.written(self.now_ms)
+        if count is None or count > operator.cache_entries // 2:
+            self._report(memory, shrink)
+
+    def _report(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
+        """Tell the budget what its operator has in memory."""
+        if (count := self.operator.cached_count()) is None:
+            count, shrink = memory.rows(self._row_bytes) if self.node.has_store else 0, lambda: None
+        use = MemoryUse(
+            self.node.name, count * self._row_bytes, self.operator.pinned_bytes(), shrink
+        )
+        memory.report(self.memory_user, use)
 
     def _put_late_aside(self, side: int) -> None:
         late, partly_late = self.operator.late, self.operator.partly_late

@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Final
 
 from msgspec import structs
@@ -20,8 +19,8 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed, TopicPart
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
+from flowlog.streams.runtime.steps.rewrite import Rewrite
 from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.indexing import attach_indexes
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store
@@ -92,6 +91,7 @@ class TaskSet:
         self._placement_check = PlacementCheck(around.topology, around.partition_counts)
         self._open_store = open_store
         self._restorer = restorer
+        self._ids: dict[TopicPart, TaskId] = {}
         self._starting: TaskId | None = None
         self._restoring: dict[TaskId, _Restoring] = {}
         self._suspended: dict[TaskId, Task] = {}
@@ -119,7 +119,7 @@ class TaskSet:
 
     def running_parts(self) -> list[TopicPart]:
         """The partitions of the running tasks."""
-        return [(topic, task.partition) for task in self.running.values() for topic in task.topics]
+        return [part for task in self.running.values() for part in task.parts]
 
     @property
     def has_incomplete(self) -> bool:
@@ -128,7 +128,10 @@ class TaskSet:
 
     def task_id_of(self, topic: str, partition: int) -> TaskId:
         """The task that reads a partition."""
-        return TaskId(self._topology.sub_topology_of(topic).number, partition)
+        if (task_id := self._ids.get((topic, partition))) is None:
+            number = self._topology.sub_topology_of(topic).number
+            task_id = self._ids[topic, partition] = TaskId(number, partition)
+        return task_id
 
     def whole(self, partitions: Collection[TopicPart]) -> list[TopicPart]:
         """Add newly assigned partitions; return all pending ones whose tasks can now start."""
@@ -254,6 +257,7 @@ class TaskSet:
                 raise job.error
             self.restored_count += job.restored_count
             self.counters.restored += job.restored_count
+            self._begin_rewrites(job)
             try:
                 ready.append(self._run(job.task_id, restoring.start))
             except StateError:
@@ -263,6 +267,16 @@ class TaskSet:
                 continue  # Its offsets are older than its stores. The next poll revokes it.
             del self._restoring[job.task_id]
         return ready
+
+    def _begin_rewrites(self, job: RestoreJob) -> None:
+        around, partition = self._around, job.task_id.partition
+        for one in job.stores if around.has_transactions else ():
+            around.rewrites.pop((one.node.name, partition), None)
+            if one.store.position().changelog_id:
+                start_offset = job.start_offsets.get(one.changelog, 0)
+                around.rewrites[one.node.name, partition] = Rewrite(
+                    one.store, one.node.layout, partition, start_offset, around.wall_clock()
+                )
 
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
         """Resume or create a task, or return the restore job that must run first."""
@@ -364,15 +378,6 @@ class TaskSet:
                 self._restorer.cancel(restoring.job)
                 for store in restoring.start.stores.values():
                     store.close()
-
-
-def rocks_opener(state_dir: Path, app: str, memory: StateMemory) -> OpenStore:
-    """Opens stores under `state_dir/app/store/partition`."""
-
-    def open_store(name: str, partition: int) -> Store:
-        return RocksStore(state_dir / app / name / str(partition), memory)
-
-    return open_store
 
 
 def describe_job(job: RestoreJob) -> dict[str, Any]:

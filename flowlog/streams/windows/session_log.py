@@ -1,0 +1,182 @@
+"""Logs a session under its start, so that extending it writes no delete to the changelog.
+
+The store keeps each session under its end, as queries need it. A session that is still open when it is first
+written has another record in the changelog, for its whole life. The record's timestamp is the session's end.
+
+    in the changelog:    key … | `NEW_ROWS` | start ms, int64    ->  0xc1 0xff | previous end ms, int64 | state …
+    in the store, too:   `NEW_ROWS` | start ms, int64 | key …    ->  end ms, int64
+
+A reader of 0.2.0 takes such a record for a session, and fails at the first two bytes of its value.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_left
+from collections import OrderedDict, defaultdict
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+from flowlog.streams.state.entry import TIMESTAMP_BYTES, ChangelogRow, Flushed, unpack_value
+from flowlog.streams.state.store import Store
+
+from .keys import (
+    HIDDEN_BEGIN,
+    NEW_ROWS,
+    SPAN_BYTES,
+    START_BYTES,
+    UNREADABLE,
+    pack_start,
+    span_changelog_key_of_store,
+)
+
+_HEAD: Final = struct.Struct(">2sq")
+_NO_END: Final = pack_start(-1)
+
+
+class SessionLog:
+    """The `LogForm` of a store with sessions. A *name* is the key of the row that gives a session's end."""
+
+    def __init__(self, wait_ms: int, store: Store) -> None:
+        self._wait_ms, self._store = wait_ms, store
+        first = next(store.scan(NEW_ROWS, HIDDEN_BEGIN), None)
+        self.has_rows = first is not None
+        self.is_misread = first is not None and len(first[1]) > TIMESTAMP_BYTES
+        self._starts_before: bytes = b""
+        """No named session starts this late; empty until it is looked up."""
+
+    def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
+        if not is_allowed:
+            if not self.has_rows:
+                return
+            self._rewrite_some(flushed, step_rows)
+        open_from = pack_start(max(1, time_ms - self._wait_ms))  # A time of 0 would not be logged.
+        starts_before = self._starts_before = self._starts_before or self._find_starts_before()
+        names = {
+            number: _name_of(at)
+            for number, (at, _) in enumerate(flushed.changes)
+            if at < NEW_ROWS and (at >= open_from or at[START_BYTES:] < starts_before)
+        }
+        before = self._ends_of(list(names.values()))
+        changes = (flushed.changes[n] for n, name in names.items() if name not in before)
+        new = self._not_stored(
+            [at for at, row in changes if row and is_allowed and at >= open_from]
+        )
+        if not (before or new):
+            return
+        ends: dict[bytes, bytes | None] = dict(before)
+        records: list[ChangelogRow | None] = list(flushed.changelog)
+        deleted: dict[bytes, tuple[int, bytes]] = {}
+        for number, name in names.items():
+            at, stored = flushed.changes[number]
+            end, known = at[:START_BYTES], ends.get(name)
+            if known not in (end, None):
+                continue  # Another session with the same start has the name.
+            if known and (stored is None or not is_allowed):
+                ends[name], deleted[name] = None, (number, end)
+                records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
+                if stored is not None:
+                    records.append(flushed.changelog[number])
+            elif stored is not None and is_allowed and (known or self._is_new(at, new, deleted)):
+                if name in deleted:  # The session has grown.
+                    place, known = deleted.pop(name)
+                    records[place] = None
+                value = UNREADABLE + (known or _NO_END) + stored[TIMESTAMP_BYTES:]
+                records[number] = span_changelog_key_of_store(name), value, int.from_bytes(end)
+                ends[name], self.has_rows = end, True
+                after = pack_start(int.from_bytes(name[START_BYTES:SPAN_BYTES]) + 1)
+                self._starts_before = max(self._starts_before, after)
+        flushed.changelog[:] = filter(None, records)
+        flushed.changes += (one for one in ends.items() if one[1] != before.get(one[0]))
+
+    def _ends_of(self, names: list[bytes]) -> dict[bytes, bytes]:
+        found = self._store.get_many(names) if names and self.has_rows else ()
+        return {name: end for name, end in zip(names, found, strict=False) if end}
+
+    def _find_starts_before(self) -> bytes:
+        def is_past_all(start_ms: int) -> bool:
+            return not any(self._store.scan(NEW_ROWS + pack_start(start_ms), HIDDEN_BEGIN))
+
+        return pack_start(bisect_left(range(2**62), True, key=is_past_all) if self.has_rows else 0)
+
+    def _not_stored(self, keys: list[bytes]) -> set[bytes]:
+        found = self._store.get_many(keys) if keys else []
+        return {at for at, stored in zip(keys, found, strict=True) if stored is None}
+
+    def _is_new(self, at: bytes, new: set[bytes], deleted: dict[bytes, tuple[int, bytes]]) -> bool:
+        """Whether the session has no record under its end."""
+        return at in new or (_name_of(at) in deleted and self._store.get(at) is None)
+
+    def _rewrite_some(self, flushed: Flushed, limit: int) -> None:
+        """Add named sessions to the changes, so that they lose their names."""
+        changed = {at for at, _ in flushed.changes}
+        names = list(islice(self._store.scan(NEW_ROWS, HIDDEN_BEGIN), limit + 1))
+        for at in (end + name[START_BYTES:] for name, end in names[:limit]):
+            if at not in changed and (stored := self._store.get(at)) is not None:
+                end_ms, state = unpack_value(stored)
+                flushed.changes.append((at, stored))
+                flushed.changelog.append((span_changelog_key_of_store(at), state, end_ms))
+        self.has_rows = bool(names)
+
+    def records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
+        ends = self._ends_of([_name_of(at) for at, _ in rows if at < NEW_ROWS])
+        records: list[ChangelogRow] = []
+        for at, stored in rows:
+            time_ms, state = unpack_value(stored)
+            if at < NEW_ROWS and ends.get(name := _name_of(at)) == at[:START_BYTES]:
+                value, end_ms = UNREADABLE + _NO_END + state, int.from_bytes(at[:START_BYTES])
+                records.append((span_changelog_key_of_store(name), value, end_ms))
+            elif not at.startswith(NEW_ROWS):
+                records.append((span_changelog_key_of_store(at), state, time_ms))
+        return records
+
+    def read(self, rows: dict[bytes, bytes | None]) -> None:
+        named = {name: stored for name, stored in rows.items() if name.startswith(NEW_ROWS)}
+        deleted = [at for at, stored in rows.items() if stored is None and at < NEW_ROWS]
+        ends = self._ends_of([*named, *map(_name_of, deleted)])
+        for at in deleted:  # A repartition may have copied it behind a later session's record.
+            if ends.get(name := _name_of(at)) == at[:START_BYTES] and name not in named:
+                del rows[at]
+        for name, stored in named.items():
+            if name in ends:
+                rows.setdefault(ends[name] + name[START_BYTES:], None)
+            if stored is not None:
+                rows[name] = end = stored[:TIMESTAMP_BYTES]
+                rows[end + name[START_BYTES:]] = end + stored[TIMESTAMP_BYTES + _HEAD.size :]
+                self.has_rows = True
+
+
+def _name_of(at: bytes) -> bytes:
+    return NEW_ROWS + at[START_BYTES:]
+
+
+class SessionRecords:
+    """Gives a reader of a changelog each session under its end, and a delete when that end has moved.
+
+    It remembers the ends that it has given, because compaction may remove the next record of a session.
+    """
+
+    def __init__(self) -> None:
+        self._ends: defaultdict[int, OrderedDict[bytes, int]] = defaultdict(OrderedDict)
+
+    def of(self, partition: int, record: ChangelogRow) -> list[ChangelogRow]:
+        """Any other record is returned as it is."""
+        name, value, end_ms = record
+        if name is None or name[-SPAN_BYTES:-START_BYTES] != NEW_ROWS:
+            return [record]
+        ends, (key, start) = self._ends[partition], (name[:-SPAN_BYTES], name[-START_BYTES:])
+        if value is None:
+            return [(key + pack_start(ends.pop(name, end_ms)) + start, None, end_ms)]
+        before_ms = ends.pop(name, _HEAD.unpack_from(value)[1])
+        ends[name] = end_ms
+        rows: list[ChangelogRow] = [(key + pack_start(end_ms) + start, value[_HEAD.size :], end_ms)]
+        if before_ms not in (-1, end_ms):
+            rows.insert(0, (key + pack_start(before_ms) + start, None, end_ms))
+        return rows
+
+    def forget_closed(self, wait_ms: int) -> None:
+        """Forget the sessions that end more than this before their partition's last changed one."""
+        for ends in self._ends.values():
+            while ends and next(iter(ends.values())) + wait_ms < next(reversed(ends.values())):
+                ends.popitem(last=False)
