@@ -30,7 +30,12 @@ from flowlog.streams.control.planning.change_plan import plan_change, plan_retur
 from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.streams.control.planning.planned_parts import planned_parts
 from flowlog.streams.control.planning.rebuild_input import InputFacts, input_gaps
-from flowlog.streams.control.planning.rebuild_plan import RebuildFacts, RebuildOptions, plan_rebuild
+from flowlog.streams.control.planning.rebuild_plan import (
+    RebuildFacts,
+    RebuildOptions,
+    plan_rebuild,
+    unfit_stores,
+)
 from flowlog.streams.control.resources.app_acls import app_acls, covering_prefix, letter_acls
 from flowlog.streams.control.resources.letters import AppLetters, drop_erased_letters
 from flowlog.streams.dead_letters import SinkRecord
@@ -872,3 +877,25 @@ def test_a_rebuild_notes_the_changes_of_the_tables_that_it_keeps():
     ]
     with pytest.raises(ConfigError, match="no table 'a'"):
         plan_rebuild(topology, facts, RebuildOptions(tables=["b", "a"]))
+
+
+def test_a_second_attempt_of_a_repartitioning_goes_on_whatever_the_commits_are():
+    admin = Bench()
+    topology = admin.run(counting())
+    working, admin.add_partitions = admin.add_partitions, failing()
+    with pytest.raises(ClientError):
+        repartition.apply_repartition(admin, repartitioning(admin, topology, 2))
+    admin.add_partitions, plan = working, repartitioning(admin, topology, 2)
+    admin.commit("in", 1, stores=("seen",))
+    repartition.apply_repartition(admin, plan)
+    assert PlacementLog(admin, "app").read().placement.partitions == 2
+
+
+def test_a_table_may_be_kept_while_a_new_input_has_no_topic_yet():
+    def add(app, numbers):
+        numbers.count(name="seen")
+        app.topic("new", value=int).count(name="other")
+
+    admin = Bench()
+    live = admin.inventory(admin.run(counting()))
+    assert unfit_stores(built(add, version=2).topology(), live, ["seen"]) == {}

@@ -807,3 +807,34 @@ def test_only_unused_topics_that_the_app_has_named_are_abandoned():
     assert admin.inventory(topology).abandoned_topics == ["app-latest-changelog", SEEN]
     admin.commit(KEYED, 0)
     assert KEYED in admin.inventory(topology).abandoned_topics
+
+
+def test_the_topic_of_a_source_is_no_output_that_the_app_would_write_again(caplog):
+    def add(app, numbers):
+        app.source("rows", Origin(None, []))
+        numbers.filter(bool, name="some").to(Target(None), name="copy")
+
+    admin = Bench()
+    for topic in "in", "rows":
+        admin.write(topic, b"k")
+    check_start(admin, built(add).topology())
+    assert not caplog.text
+
+
+def test_a_table_that_a_rebuild_keeps_needs_no_history():
+    admin, topology = Bench(past=1), historic(history=False).topology()
+    note_history_end(admin, "app", "past")
+    inventory = admin.inventory(topology)
+    topology = replace(topology, off=frozenset(node for _, node in topology.stores()))
+    assert codes(undeclared_histories(admin, topology, inventory)) == []
+
+
+def test_a_table_that_has_missed_rows_is_reported_before_a_missed_erasure():
+    def add(app, numbers):
+        numbers.count(name="seen").group_by(str, name="by").count(name="groups")
+
+    admin = Bench()
+    admin.run(built(add))
+    admin.run(counting(), erasure=ErasureProgress(5))
+    found = [one.message for one in findings(admin, built(add)) if one.code]
+    assert ["no longer match" in one for one in found] == [True, False]

@@ -501,3 +501,10 @@ def test_each_backfill_has_its_own_targets(start):
         job_of(run, BackfillJob).run([share], never)
     tables = {x.name: run.task.pipeline.stage_of(x).operator for x in run.task.sub_topology.stores}
     assert {name: one.lookup(b"k") for name, one in tables.items()} == {"new": 2, "later": 5}
+
+
+def test_a_backfill_that_ends_at_its_last_record_stops_reading(start, caplog):
+    caplog.set_level("INFO")
+    _, job, share = behind(start, count=5)
+    job.run([share], never)
+    assert caplog.text.count("has backfilled") == 1

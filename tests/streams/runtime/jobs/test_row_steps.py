@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 import flowlog as fl
+from flowlog.streams.control.logs.control_log import LOOK_S
 from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.control.logs.resync import request_resyncs
 from flowlog.streams.errors import StateError
@@ -626,3 +627,10 @@ def test_a_resync_job_closes_its_log_and_keeps_a_request_that_is_under_way(start
     assert opened.call_count == 1
     resync.job.close()
     close.assert_called_once_with()
+
+
+def test_a_poll_finds_a_new_erasure(start):
+    erasing = Erasing(with_rows(start))
+    erasing.log.append(erasure(b"a", 5))
+    erasing.run.now_s += LOOK_S
+    assert erasing.poll() == [erasing.share]
