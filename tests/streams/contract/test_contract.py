@@ -133,6 +133,6 @@ def test_each_declared_kind_of_row_is_stored_in_some_case():
 @pytest.mark.parametrize("seed", [17, 19, 21])
 @pytest.mark.thorough
 def test_the_first_records_after_a_pause_meet_the_rows_of_their_time_in_a_loop(seed):
-    [case] = [one for one in CASES if one.name == "lookups_in_a_loop"]
+    case = CASES["lookups_in_a_loop"]
     with Scenario(case, seed, disturbance=crash) as scenario:
         assert scenario.run() == undisturbed(case, seed, False)[0]
