@@ -233,7 +233,7 @@ def test_a_few_failures_from_before_the_upgrade_may_have_been_skipped(read, late
         with pytest.raises(StateError, match="did not fail" if late_ms else "are not known"):
             found.refuse_new()
     found.prepare_switch("s")
-    assert (release_letters(admin, "app.v2", "s"), "before the upgrade: 3" in caplog.text) == (
+    assert (release_letters(admin, "app.v2", "s"), "before the upgrade" in caplog.text) == (
         3,
         not count,
     )
