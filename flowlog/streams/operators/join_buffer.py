@@ -17,10 +17,11 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from math import inf
 from operator import attrgetter, itemgetter
 from typing import Final
@@ -100,6 +101,8 @@ class JoinBuffer:
         self._rewritten: dict[_Batch, None] = {}
         self._deletes: dict[bytes, int] = {}
         """For the next commit: the key in the store, and a time for the record."""
+        self._expired_in_packs = 0
+        """How many more rows than one each these deletes take."""
         self._taken: set[int] = set()
         self._taken_before_flush: set[int] = set()
         """The sequences of single rows that `take` has removed, while the store may have them."""
@@ -196,6 +199,7 @@ class JoinBuffer:
                 self._unstored_count -= len(batch.rows)
             elif batch.slot is not None:
                 self._free_slot(batch)
+                self._expired_in_packs += max(0, len(batch.rows) - 1)
             else:
                 for timestamp_ms, sequence, key, _ in batch.rows:
                     self._deletes[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms
@@ -218,26 +222,25 @@ class JoinBuffer:
         del self._batches[:count]
         last_sequence = batches[-1].last_sequence
         after = (max(batch.last_ms for batch in batches) + 1,)
-        keys = set[bytes]()
-        for batch in batches:
-            self._batched_count -= len(batch.rows)
-            keys.update(map(_KEY, batch.rows))
-        for key in keys:
-            rows = by_key[key]
-            end = bisect_left(rows, after)
-            rows[:end] = [row for row in rows[:end] if row[1] > last_sequence]
-            if not rows:
+        counts = Counter(map(_KEY, chain.from_iterable(batch.rows for batch in batches)))
+        self._batched_count -= counts.total()
+        for key, own_count in counts.items():
+            if len(rows := by_key[key]) == own_count:
                 del by_key[key]
+            elif (end := bisect_left(rows, after)) == own_count:
+                del rows[:end]
+            else:
+                rows[:end] = [row for row in rows[:end] if row[1] > last_sequence]
 
     # Commits
 
     @property
     def expired_count(self) -> int:
-        return len(self._deletes)
+        return len(self._deletes) + self._expired_in_packs
 
     @property
     def dirty_count(self) -> int:
-        return self._unstored_count + len(self.new) + len(self._rewritten) + len(self._deletes)
+        return self._unstored_count + len(self.new) + len(self._rewritten) + self.expired_count
 
     def has_work_left(self, *, packs: bool) -> bool:
         """Whether it needs another commit, even without input."""
@@ -259,7 +262,11 @@ class JoinBuffer:
         first = bisect_left(self._batches, True, key=lambda batch: not batch.is_stored)
         for batch in self._batches[first:]:
             batch.is_stored = True
-            if packs and batch.rows and _size_bytes(batch.rows) <= PACK_BYTES:
+            if (
+                packs
+                and batch.rows
+                and (len(batch.rows) > 1 or _size_bytes(batch.rows) <= PACK_BYTES)
+            ):
                 batch.slot = heappop(self._free_slots) if self._free_slots else self.pack_count
                 self.pack_count += 1
                 self._put_pack(batch, puts)
@@ -273,6 +280,7 @@ class JoinBuffer:
                 flushed.changes.append((row_key, None))
                 flushed.changelog.append((row_key, None, timestamp_ms))
         self._deletes.clear()
+        self._expired_in_packs = 0
         self._taken_before_flush, self._taken = self._taken, set()
         self._flushed_count, self._unstored_count = self._unstored_count, 0
 
