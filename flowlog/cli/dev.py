@@ -1,12 +1,11 @@
-"""`flowlog dev`: a broker and an app in one process tree, the app restarted when it is saved."""
+"""`flowlog dev`: a broker and an app in one process tree, the app recomputed when it is saved."""
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import sys
-import threading
-from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
@@ -18,13 +17,16 @@ from flowlog.base.logs import relay, say
 from flowlog.cli.processes.children import (
     ChildExited,
     ChildLine,
+    ChildRequest,
     Event,
-    Events,
     FilesChanged,
     StopRequested,
+    Typed,
     stop_signals,
 )
+from flowlog.cli.processes.reloading import Reloader, TerminalKeyboard
 from flowlog.cli.processes.session import STORE_URL, DevSession, wait_event
+from flowlog.cli.processes.watching import Watcher, forget_bytecode
 from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.console.mount import chosen_mode
@@ -38,67 +40,6 @@ from .exits import ExitCode
 from .http_options import allow_host_option, console_option
 
 REGISTRY_PORT: Final = 8081
-RESCAN_MS: Final = 1_000
-
-
-def watch_folders(source: Path) -> list[Path]:
-    """The folders whose Python files trigger a reload; each is watched non-recursively.
-
-    The search stops at folders without Python files, so an app in a home folder does not watch the
-    whole disk.
-    """
-    folder = source if source.is_dir() else source.parent
-    return [folder, *_python_folders_in(folder)]
-
-
-def _python_folders_in(folder: Path) -> Iterator[Path]:
-    for entry in sorted(folder.glob("*")):
-        if entry.name.isidentifier() and not entry.is_symlink() and any(entry.glob("*.py")):
-            yield entry
-            yield from _python_folders_in(entry)
-
-
-class Watcher:
-    """A context manager: while inside, saved Python files become `FilesChanged` events."""
-
-    def __init__(self, source: Path, events: Events) -> None:
-        self._source = source
-        self._events = events
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._watch, name="watch", daemon=True)
-
-    def __enter__(self) -> Watcher:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join(5)
-
-    def _watch(self) -> None:
-        while not self._stop.is_set():
-            try:
-                self._watch_until_folders_change(watch_folders(self._source))
-            except FileNotFoundError:  # A folder has just been deleted.
-                self._stop.wait(RESCAN_MS / 1000)
-
-    def _watch_until_folders_change(self, folders: list[Path]) -> None:
-        from watchfiles import PythonFilter, watch
-
-        for changes in watch(
-            *folders,
-            watch_filter=PythonFilter(),
-            stop_event=self._stop,
-            recursive=False,
-            debounce=300,
-            raise_interrupt=False,
-            rust_timeout=RESCAN_MS,
-            yield_on_timeout=True,
-        ):
-            if changes:
-                self._events.put(FilesChanged(tuple(sorted(path for _kind, path in changes))))
-            elif watch_folders(self._source) != folders:
-                return
 
 
 @click.command("dev", cls=ProcessCommand)
@@ -139,6 +80,11 @@ class Watcher:
 @allow_host_option
 @console_option
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
+@click.option(
+    "--keep-state",
+    is_flag=True,
+    help="Do not recompute after an edit: as on a cluster, new code applies to new records.",
+)
 def command(
     app: str | None,
     port: int,
@@ -149,8 +95,12 @@ def command(
     http: str | None,
     broker_http: str | None,
     no_reload: bool,
+    keep_state: bool,
 ) -> int:
     """Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.
+
+    When you save a change, the app's tables and outputs are computed again from its input. If that
+    would lose or repeat something, you are asked first.
 
     Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
@@ -174,7 +124,7 @@ def command(
     )
     session.http = "" if http is None else _free_address(http)
     with stop_signals(session.events):
-        return _run(session, app, target, reload=not no_reload)
+        return _run(session, app, target, reload=not no_reload, recomputes=not keep_state)
 
 
 def _free_address(http: str) -> str:
@@ -183,7 +133,14 @@ def _free_address(http: str) -> str:
         return str(Address(parse_http(http)[0], listener.getsockname()[1]))
 
 
-def _run(session: DevSession, app: str | None, target: AppTarget | None, *, reload: bool) -> int:
+def _run(
+    session: DevSession,
+    app: str | None,
+    target: AppTarget | None,
+    *,
+    reload: bool,
+    recomputes: bool,
+) -> int:
     with ExitStack() as stack:
         try:
             stack.enter_context(session)
@@ -191,13 +148,16 @@ def _run(session: DevSession, app: str | None, target: AppTarget | None, *, relo
             return ExitCode.INTERRUPTED
         session.registry = _serve_registry(session.bootstrap, stack)
         source = target.source() if target is not None and reload else None
+        reloader = None
         if app is not None:
-            session.start_worker(app)
+            keyboard = TerminalKeyboard(session.events)
+            reloader = Reloader(session, app, keyboard, recomputes=recomputes, say=_say, ask=_ask)
+            reloader.load("start")
         _say(start_box(session, app=app, watched=source, scheme=options.current().http().scheme))
         if source is not None:
             stack.enter_context(Watcher(source, session.events))
         try:
-            exit_code = DevLoop(session, app, reloads=source is not None).run()
+            exit_code = DevLoop(session, reloader, reloads=source is not None).run()
         finally:
             _second_stop_kills(session)
         _say("stopping")
@@ -223,9 +183,9 @@ def _serve_registry(bootstrap: str, stack: ExitStack) -> str:
 class DevLoop:
     """Reacts to events until it is time to stop."""
 
-    def __init__(self, session: DevSession, app: str | None, *, reloads: bool) -> None:
+    def __init__(self, session: DevSession, reloader: Reloader | None, *, reloads: bool) -> None:
         self._session = session
-        self._app = app
+        self._reloader = reloader
         self._reloads = reloads
 
     def run(self) -> int:
@@ -243,26 +203,31 @@ class DevLoop:
                 return ExitCode.OK
             case ChildLine(name=name, text=text):
                 relay(name, text)
-            case FilesChanged(paths=paths):
-                self._reload(paths)
             case ChildExited(name="broker", exit_code=code):
                 raise FlowlogError(f"the broker exited with {code}", code="BROKER_FAILED")
             case ChildExited(name=name, exit_code=code) if name.startswith("broker-"):
                 _say(f"{name} exited with {code}; restarting it")
                 self._session.start_broker(name)
-            case ChildExited(child=child, exit_code=code) if child is self._session.worker:
-                return self._worker_ended(code)
+            case _ if self._reloader is not None:
+                return self._handle_for_app(self._reloader, event)
         return None
 
-    def _reload(self, paths: tuple[str, ...]) -> None:
-        names = ", ".join(sorted({os.path.basename(path) for path in paths}))
-        _say(f"{names} changed, restarting the app")
-        self._session.stop_worker()
-        assert self._app is not None, "nothing is watched without an app"
-        self._session.start_worker(self._app)
+    def _handle_for_app(self, reloader: Reloader, event: Event) -> int | None:
+        match event:
+            case FilesChanged(paths=paths):
+                names = ", ".join(sorted({os.path.basename(path) for path in paths}))
+                _say(f"{names} changed, restarting the app")
+                forget_bytecode(paths)
+                reloader.load("save")
+            case ChildRequest():
+                reloader.on_request(event)
+            case Typed(line=line):
+                reloader.on_typed(line)
+            case ChildExited(child=child, exit_code=code) if reloader.on_exit(child, code):
+                return self._app_ended(code)
+        return None
 
-    def _worker_ended(self, code: int) -> int | None:
-        self._session.worker = None
+    def _app_ended(self, code: int) -> int | None:
         if not self._reloads:
             _say(f"the app exited with {code}")
             return ExitCode.FAILED if code else ExitCode.OK
@@ -321,3 +286,8 @@ def _second_stop_kills(session: DevSession) -> None:
 def _say(text: str) -> None:
     if not options.current().quiet:
         say(text, to=sys.stdout)
+
+
+def _ask(question: str) -> None:
+    """Also with --quiet. It ends its line, because the earlier worker may log meanwhile."""
+    say(question, level=logging.WARNING)

@@ -14,6 +14,7 @@ import click
 from flowlog.base.logs import say
 from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
+from flowlog.cli.processes.dev_link import DevLink
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import (
     DEFAULT_HTTP,
@@ -100,7 +101,13 @@ def command(
 
 def _run_one(app: str, own: WorkerSettings) -> int:
     settings = options.current().settings()
-    loaded = load_app(app)
+    if (link := DevLink.from_environment()) is None:
+        loaded = load_app(app)
+    else:
+        from .dev_worker import prepare_worker
+
+        if (loaded := prepare_worker(link, app, own)) is None:
+            return ExitCode.OK
     from flowlog.base.own_process import stop_event
     from flowlog.running.workers import new_worker
 

@@ -143,6 +143,7 @@ class _FileSource:
             key=key_type,
             checks_values=not callable(key),
             keyed_by=key or "",
+            can_reread=True,
         )
         self._reading = Reading(
             pattern=pattern,

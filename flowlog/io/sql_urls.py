@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
+from flowlog.base.ports import is_loopback
 from flowlog.errors import ConfigError
 
 POSTGRES_DEFAULTS: Final = {
@@ -42,6 +44,7 @@ class DatabaseUrl:
         self.driver: str | None = found["driver"]
         self.path: str = found["path"] or ""
         self.query = dict(parse_qsl(found["query"] or ""))
+        self._hosts: str = found["hosts"]
         self._rest = url.partition("://")[2]
         user = f"{found['user']}@" if found["user"] else ""
         self._shown = f"{self.dialect}://{user}{found['hosts']}{self.path}"
@@ -52,6 +55,18 @@ class DatabaseUrl:
 
     def __repr__(self) -> str:
         return self._shown
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the database is known to be on this machine. libpq has several ways to name a host."""
+        if self.dialect == "sqlite":
+            return True
+        hosts = [re.sub(r":\d+$", "", one).strip("[]") for one in self._hosts.split(",")]
+        hosts += [self.query.get(name, "") for name in ("host", "hostaddr", "service")]
+        if not any(hosts):
+            hosts = [os.environ.get(name, "") for name in ("PGHOST", "PGHOSTADDR", "PGSERVICE")]
+        named = [host for one in hosts for host in unquote(one).split(",") if host]
+        return all(one.startswith("/") or is_loopback(one) for one in named)
 
     def with_scheme(self, scheme: str) -> str:
         """The whole URL, for a driver."""

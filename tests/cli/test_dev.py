@@ -12,9 +12,10 @@ from queue import Empty
 import pytest
 
 from flowlog.base.ports import free_port
-from flowlog.cli.dev import Watcher, start_box, watch_folders
+from flowlog.cli.dev import start_box
 from flowlog.cli.processes.children import Events, FilesChanged
 from flowlog.cli.processes.session import DevSession, address_in, broker_failed
+from flowlog.cli.processes.watching import Watcher, watch_folders
 from flowlog.web.server import ALLOW_HOSTS
 from tests.e2e.waiting import wait_until
 

@@ -40,11 +40,12 @@ def greet(name: str) -> str:
 class Dev:
     """A running `flowlog dev`: its lines as they come, its end."""
 
-    def __init__(self, *arguments: str, cwd: Path) -> None:
+    def __init__(self, *arguments: str, cwd: Path, stdin: int = subprocess.DEVNULL) -> None:
         self.seen: list[str] = []
         self._lines: SimpleQueue[str] = SimpleQueue()
         self.process = subprocess.Popen(
             [sys.executable, "-m", "flowlog", "dev", "--port", "0", *arguments],
+            stdin=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -83,14 +84,19 @@ class Dev:
         self.process.send_signal(number)
         return self.process.wait(WAIT_S)
 
+    def wait_for_children(self) -> None:
+        """They hold its output open."""
+        self._reader.join(WAIT_S)
+        assert not self._reader.is_alive()
+
 
 @pytest.fixture
 def dev(tmp_path: Path) -> Iterator[Callable[..., Dev]]:
     """Start `flowlog dev` in an empty folder; whatever is left is killed at the end."""
     started: list[Dev] = []
 
-    def start(*arguments: str) -> Dev:
-        started.append(Dev(*arguments, cwd=tmp_path))
+    def start(*arguments: str, cwd: Path = tmp_path, stdin: int = subprocess.DEVNULL) -> Dev:
+        started.append(Dev(*arguments, cwd=cwd, stdin=stdin))
         return started[-1]
 
     yield start
@@ -204,13 +210,17 @@ def test_saving_the_app_restarts_it_and_an_error_in_it_waits_for_the_next_save(
         assert code == 0, err
         return out
 
+    running.wait_line("worker started")
     wait_until(lambda: "greetings" in run("-b", bootstrap, "topics", "list")[1], "topics are made")
     assert greeting("ada") == "hello ada\n"
     app.write_text("def broken(:\n")
     running.wait_line(r"^hello.py changed, restarting the app$")
     running.wait_line(r"^error\[APP_FAILED\]: hello.py:1: SyntaxError: ")
-    running.wait_line(r"it restarts when a file is saved$")
+    running.wait_line(r"^the earlier code keeps running")
     app.write_text(APP.format(word="goodbye"))
     running.wait_line(r"^hello.py changed, restarting the app$")
+    running.wait_line(r"^greet has changed: recomputed .*, and rewrote topic greetings$")
     assert greeting("bob") == "goodbye bob\n"
+    everything = run("-b", bootstrap, "consume", "greetings", "-e")[1]
+    assert sorted(everything.splitlines()) == ["goodbye ada", "goodbye bob"]
     assert running.end(signal.SIGINT) == 0

@@ -1,6 +1,7 @@
 """Child processes of `dev`, `demo` and `worker --processes`, and the events they cause.
 
-Events arrive in one queue: a child's output line, a child's exit, changed files, a stop request.
+Events arrive in one queue: a child's output line, its request or its exit, changed files, a typed
+line, a stop request.
 The main thread reads the queue and makes all decisions.
 """
 
@@ -23,6 +24,8 @@ from typing import IO, Final
 
 from flowlog.base.processes import ChildProcess, python_command
 from flowlog.cli import options
+
+from .dev_link import Answer, ChildLink, Request
 
 HOLD: Final = "FLOWLOG_LIFELINE"
 REMOVE: Final = "FLOWLOG_LIFELINE_REMOVE"
@@ -120,7 +123,23 @@ class StopRequested:
     """Ctrl-C or SIGTERM."""
 
 
-Event = ChildLine | ChildExited | FilesChanged | StopRequested
+@dataclass(frozen=True, slots=True)
+class ChildRequest:
+    """A child with a link waits for `Child.answer`."""
+
+    child: Child
+    kind: Request
+    text: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Typed:
+    """A line from the terminal."""
+
+    line: str
+
+
+Event = ChildLine | ChildRequest | ChildExited | FilesChanged | Typed | StopRequested
 Events = SimpleQueue[Event]
 
 
@@ -142,6 +161,7 @@ class Child(ChildProcess):
         output: IO[bytes] | None = None,
         secrets: Mapping[str, str] | None = None,
         variables: Mapping[str, str] | None = None,
+        link: ChildLink | None = None,
     ) -> None:
         """Start it.
 
@@ -153,21 +173,30 @@ class Child(ChildProcess):
             output: where its output and errors go; this process's own unless given.
             secrets: properties that it gets through a pipe, in place of `-X`.
             variables: added to its environment.
+            link: brings its requests.
         """
-        self.name = name
+        self.name, self._link = name, link
         own = options.child_environment() | environment(remove=remove_when_orphaned)
+        own |= link.variables if link else {}
         super().__init__(
             python_command("-m", "flowlog", *arguments),
             output=output,
             errors=(lambda line: events.put(ChildLine(name, line))) if read_errors else output,
             variables={**own, **(variables or {}), SECRETS: "1" if secrets else ""},
+            descriptors=[link.descriptor] if link else (),
             own_session=True,
         )
+        if link:
+            link.listen(lambda kind, text: events.put(ChildRequest(self, kind, text)))
         if secrets:
             self.send(json.dumps(secrets).encode() + b"\n")
         threading.Thread(
             target=lambda: events.put(ChildExited(name, self.finish(), self)), daemon=True
         ).start()
+
+    def answer(self, answer: Answer) -> None:
+        assert self._link is not None, f"{self.name} makes no requests"
+        self._link.answer(answer)
 
     def stop(self, timeout_s: float = STOP_SECONDS) -> None:
         """Send SIGTERM, wait, and kill it after the timeout."""

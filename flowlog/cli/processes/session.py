@@ -18,7 +18,8 @@ from flowlog.base.text_files import data_path
 from flowlog.cli.http_options import http_arguments
 from flowlog.errors import FlowlogError
 
-from .children import Child, ChildExited, ChildLine, Event, Events, StopRequested
+from .children import STOP_SECONDS, Child, ChildExited, ChildLine, Event, Events, StopRequested
+from .dev_link import ChildLink, Role
 
 READY_SECONDS: Final = 30.0
 QUERY_PORT: Final = 6066
@@ -70,6 +71,7 @@ class DevSession:
         self.broker_urls: list[str] = []
         self._broker_http = broker_http
         self.worker: Child | None = None
+        self._linked: list[Child] = []
         self._port = port
         self._settings = {**DEV_SETTINGS, **(settings or {})}
         self._output = output
@@ -98,15 +100,25 @@ class DevSession:
 
     def start_worker(self, app: str) -> None:
         """Start the app's worker, with its state in the data folder, serving queries on `http`."""
+        self.worker = self._start_app(app, None)
+
+    def start_linked(self, app: str, role: Role) -> Child:
+        """Start a process that imports the app, and asks before it runs a worker; see `reloading`."""
+        child = self._start_app(app, ChildLink(role, self.data_dir / "code"))
+        self._linked = [*(one for one in self._linked if one.poll() is None), child]
+        return child
+
+    def _start_app(self, app: str, link: ChildLink | None) -> Child:
         self.http = self.http or f"127.0.0.1:{free_port(QUERY_PORT)}"
         state_dir = str(self.data_dir / "state")
         addresses = ["-b", self.bootstrap, "-X", "security.protocol=plaintext", "--http", self.http]
-        self.worker = Child(
+        return Child(
             "worker",
             ["worker", app, *addresses, "--state-dir", state_dir],
             self.events,
             output=self._output,
             variables=NO_USERS | ({"FLOWLOG_REGISTRY": self.registry} if self.registry else {}),
+            link=link,
         )
 
     def stop_worker(self) -> None:
@@ -118,7 +130,12 @@ class DevSession:
     def close(self) -> None:
         """Stop everything in order; a second Ctrl-C meanwhile kills what is left."""
         try:
+            others = [one for one in self._linked if one is not self.worker]
+            for child in others:
+                child.terminate()
             self.stop_worker()
+            for child in others:
+                child.finish(kill_after_s=STOP_SECONDS)
             for broker in self._brokers.values():
                 broker.terminate()
             for broker in self._brokers.values():
@@ -128,7 +145,7 @@ class DevSession:
 
     def kill(self) -> None:
         """End everything now and delete the temporary folder."""
-        for child in (self.worker, *self._brokers.values()):
+        for child in (self.worker, *self._linked, *self._brokers.values()):
             if child is not None:
                 child.finish(kill_after_s=0)
         if self.is_temporary:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from typing import Final
@@ -16,6 +16,7 @@ from flowlog.base.object_store.places import bucket_and_prefix, open_store
 from flowlog.errors import ConfigError
 from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
 from flowlog.io.columns import KeyNames
+from flowlog.streams.connectors.clearing import TargetFacts
 from flowlog.streams.connectors.protocols import (
     ConnectorError,
     Diagnosis,
@@ -26,7 +27,7 @@ from flowlog.streams.connectors.protocols import (
 )
 from flowlog.streams.durations import Duration
 
-from .commits import STATE_FOLDER
+from .commits import STATE_FOLDER, delete_files
 
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
@@ -120,6 +121,14 @@ class _ParquetSink:
                 check_writable(os.path.join(self.place, STATE_FOLDER))
                 yield Diagnosis("ok", f"{self.place} can be written")
             yield from diagnose_folder(store, run, self.columns)
+
+    def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
+        """Each file names its sink, so those of others are never in the way."""
+        return TargetFacts(is_local=not bucket_and_prefix(self.place))
+
+    def clear_target(self, run: SinkRun, own_ids: Collection[str]) -> None:
+        with self._store() as store:
+            delete_files(store, own_ids)
 
     @contextmanager
     def _store(self) -> Iterator[ObjectStore]:

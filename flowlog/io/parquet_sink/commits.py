@@ -20,6 +20,7 @@ from typing import Final
 from flowlog.base.object_store import ObjectStore
 
 STATE_FOLDER: Final = "_flowlog"
+COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
 _KEPT_COMMITS: Final = 3
 """A listing may miss both a commit that is being added and one that is being deleted."""
 
@@ -88,6 +89,21 @@ def has_other_sinks(store: ObjectStore, sink_id: str) -> bool:
     """Whether another sink, or this one for an earlier topic, has committed to the folder."""
     own = _short_id(sink_id)
     return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
+
+
+def delete_files(store: ObjectStore, sink_ids: Iterable[str]) -> None:
+    """Delete what these sinks have written. A folder without files may then get other columns."""
+    for sink in map(_short_id, sink_ids):
+        folder = f"{STATE_FOLDER}/{sink}"
+        for partition in store.sizes(folder):
+            for name in store.sizes(f"{folder}/{partition}"):
+                store.delete(f"{folder}/{partition}/{name}")
+            store.delete_empty_folder(f"{folder}/{partition}")
+        store.delete_empty_folder(folder)
+        for name in store.sizes("", f"part-{sink}-"):
+            store.delete(name)
+    if not store.sizes("", "part-"):
+        store.delete(COLUMNS_FILE)
 
 
 def _short_id(sink_id: str) -> str:

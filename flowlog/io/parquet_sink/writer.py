@@ -23,12 +23,11 @@ from flowlog.streams.connectors.protocols import (
     SinkRun,
 )
 
-from .commits import STATE_FOLDER, PartitionCommits, has_other_sinks
+from .commits import COLUMNS_FILE, STATE_FOLDER, PartitionCommits, has_other_sinks
 
 log: Final = logging.getLogger("flowlog.io.parquet")
 
 _SHARED: Final = "was also written by another sink or topic, whose _offset is not comparable"
-_COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
 _FORMAT_FILE: Final = f"{STATE_FOLDER}/format"
 """A folder without this file was made by the release 02b56778."""
 _CHANGE_COLUMNS: Final = (
@@ -46,13 +45,13 @@ class ParquetWriter:
         self._tuple_of, self._columns = _columns_of(run, options)
         schema = schema_of(self._columns, options.decimals)
         self._commits = {one: PartitionCommits(store, run.id, one) for one in run.partitions}
-        if (content := store.read_durable(_COLUMNS_FILE)) is None:
+        if (content := store.read_durable(COLUMNS_FILE)) is None:
             store.create(_FORMAT_FILE, b"2")
-            store.create(_COLUMNS_FILE, json.dumps(_type_names(schema), indent=1).encode())
-            content = store.read_durable(_COLUMNS_FILE) or b"{}"
+            store.create(COLUMNS_FILE, json.dumps(_type_names(schema), indent=1).encode())
+            content = store.read_durable(COLUMNS_FILE) or b"{}"
         self._is_legacy = store.read_durable(_FORMAT_FILE) is None
         self._schema = _folder_schema(content, self._columns, options)
-        if store.create(_COLUMNS_FILE, content):
+        if store.create(COLUMNS_FILE, content):
             raise ConnectorError(
                 "the server ignores If-None-Match, so records could be written twice",
                 hint="use a version that supports conditional writes",
@@ -90,7 +89,7 @@ def diagnose_folder(
     """Check the columns as `ParquetWriter` does, but write nothing."""
     _, columns = _columns_of(run, options)
     schema_of(columns, options.decimals)
-    if (content := store.read_durable(_COLUMNS_FILE)) is not None:
+    if (content := store.read_durable(COLUMNS_FILE)) is not None:
         _folder_schema(content, columns, options)
         yield Diagnosis("ok", f"{store.name} has the right columns")
     if run.is_table and has_other_sinks(store, run.id):
@@ -129,7 +128,7 @@ def _folder_schema(content: bytes, columns: tuple[Column, ...], options: ColumnO
     if changes:
         raise ConnectorError(
             f"the folder has other columns: {'; '.join(changes)}",
-            hint=f"write to another folder. To mix the files, delete {_COLUMNS_FILE} in this one",
+            hint=f"write to another folder. To mix the files, delete {COLUMNS_FILE} in this one",
         )
     return schema
 

@@ -7,7 +7,7 @@ rows that collide in a second unique index.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -16,6 +16,7 @@ from flowlog.base.extras import require
 from flowlog.errors import ConfigError
 from flowlog.io.columns import KeyNames, layout_of
 from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.streams.connectors.clearing import TargetFacts
 from flowlog.streams.connectors.protocols import (
     Diagnosis,
     OutsideResource,
@@ -129,6 +130,16 @@ class _SqlSink:
         from .inspecting import SqlInspection
 
         return SqlInspection(self.url, *self._target_and_dialect(run), run.id).resources()
+
+    def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
+        from .inspecting import SqlInspection
+
+        return SqlInspection(self.url, *self._target_and_dialect(run), run.id).facts(own_ids)
+
+    def clear_target(self, run: SinkRun, own_ids: Collection[str]) -> None:
+        from .inspecting import SqlInspection
+
+        SqlInspection(self.url, *self._target_and_dialect(run), run.id).clear()
 
     def _target_and_dialect(self, run: SinkRun) -> tuple[Target, Dialect]:
         from .dialect import Target

@@ -1,8 +1,8 @@
-"""What `flowlog doctor` and `flowlog sink remove` learn about a sink's database."""
+"""What `flowlog doctor`, `sink remove` and `dev` learn about a sink's database, and remove there."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -10,7 +10,8 @@ from functools import partial
 import sqlalchemy as sa
 
 from flowlog.io.sql_urls import DatabaseUrl
-from flowlog.streams.connectors.protocols import Diagnosis, OutsideResource
+from flowlog.streams.connectors.clearing import TargetFacts
+from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis, OutsideResource
 
 from .connecting import connected, translated
 from .dialect import Dialect, Target
@@ -69,6 +70,51 @@ class SqlInspection:
                 for table, condition in self._own_rows(connection, offsets)
                 if self._has_rows(connection, table, condition)
             ]
+
+    def facts(self, own_ids: Collection[str]) -> TargetFacts:
+        """See `ClearableSink.describe_target`."""
+        is_local, table = self.url.is_local, self._table()
+        if not self.dialect.has_database(self.url):
+            return TargetFacts(is_local=is_local)
+        with self._transaction() as (connection, offsets):
+            if not exists(connection, table):
+                return TargetFacts(is_local=is_local)
+            ids = offsets.sinks() - {FORMAT_MARK} if exists(connection, offsets.table) else set()
+            apps = {one.partition("/")[0] for one in {*ids, self.sink_id} - {REMOVED_MARK}}
+            query = sa.select(sa.literal(1)).select_from(table).limit(1)
+            has_rows = connection.scalar(query) is not None
+            return TargetFacts(
+                is_local=is_local,
+                has_other_rows=has_rows and not (ids and ids <= set(own_ids)),
+                is_shared=len(apps) > 1 or bool(self.dialect.referring_tables(connection)),
+            )
+
+    def clear(self) -> None:
+        """See `ClearableSink.clear_target`. A table whose columns still fit keeps its indexes."""
+        if not self.dialect.has_database(self.url):
+            return
+        schema, table = self.target.schema, self._table()
+        with self._transaction() as (connection, offsets):
+            for own in offsets.table, keys_table(schema), postponed_table(schema):
+                if exists(connection, own):
+                    connection.execute(own.delete().where(own.c.table_name == table.name))
+            if exists(connection, table) and self._fits(connection):
+                connection.execute(table.delete())
+            elif exists(connection, table):
+                table.drop(connection)
+
+    def _table(self) -> sa.Table:
+        return sa.Table(self.target.name, sa.MetaData(), schema=self.target.schema, quote=True)
+
+    def _fits(self, connection: sa.Connection) -> bool:
+        target, found = self.target, self.dialect.columns(connection)
+        try:
+            added = columns_to_add(target, found)
+            converters_for(target, self.dialect, found, is_legacy=False, added=added)
+            check_key(target, self.dialect.unique_indexes(connection))
+        except ConnectorError:
+            return False
+        return True
 
     @contextmanager
     def _transaction(self) -> Iterator[tuple[sa.Connection, StoredOffsets]]:

@@ -86,6 +86,8 @@ class SourceInfo:
     http_path: it takes the requests for this path of the worker's HTTP port; see `SourceRun.serve`.
     checks_senders: it authenticates those requests, so they do not need the port's token.
     is_endless: it never returns or sets `Chunk.ends_history`, so `history=True` is refused.
+    can_reread: reading it from the start has no effect outside, and sets `Chunk.ends_history`. After
+        an edit of the source, `flowlog dev` then fills its topic anew.
     """
 
     description: str
@@ -99,6 +101,7 @@ class SourceInfo:
     checks_senders: bool = False
     is_endless: bool = False
     keyed_by: str | Callable[[Any], Any] | None = None
+    can_reread: bool = False
 
 
 @dataclass(frozen=True, slots=True)

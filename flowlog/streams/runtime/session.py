@@ -61,6 +61,7 @@ class SessionOptions:
 
     is_lockstep: it runs a `LockstepLoop`. Its tasks take one record in each turn, and wait for none
         in flight.
+    takes_batches: in lockstep too, its tasks take as many records at once as a worker's.
     connectors: None in tests that stand in for the app's sources and sinks.
     """
 
@@ -70,6 +71,7 @@ class SessionOptions:
     keeps_standbys: bool = False
     counters: Counters = field(default_factory=Counters)
     is_lockstep: bool = False
+    takes_batches: bool = False
     open_calls: Callable[[Clock], CallPool] = CallPool
     connectors: Connectors | None = None
     warm_up_records: int = WARM_UP_RECORDS
@@ -205,7 +207,8 @@ class Session:
         intake = Intake(links, tasks, polls, options.memory)
         steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
-            tasks.waits_to_settle, steps.pace = False, OneByOne()
+            tasks.waits_to_settle = False
+            steps.pace = steps.pace if options.takes_batches else OneByOne()
         tools = JobTools(
             transport=transport,
             links=links,

@@ -38,9 +38,12 @@ _LIBRARIES: Final = {*sys.stdlib_module_names, "flowlog", "msgspec", "pydantic",
 class CodeDigest:
     """`is_complete` is False if a function reads an object whose content cannot be compared."""
 
+    followed_max = FOLLOWED_MAX
+
     def __init__(self, *parts: object) -> None:
         self.is_complete = True
-        self._followed: list[object] = []
+        self._followed: dict[int, tuple[int, object]] = {}
+        """By id, each object's number. Holding the object keeps its id from being used again."""
         self.digest = sha256(self._text(parts).encode()).digest()
 
     def _text(self, value: Any, names: Collection[str] = ()) -> str:
@@ -59,11 +62,10 @@ class CodeDigest:
             read = [name for name in sorted(names) if name in vars(value)]
             others = set(names) - set(read)
             return self._text(tuple(vars(value)[name] for name in read), others)
-        for number, seen in enumerate(self._followed):
-            if seen is value:
-                return f"#{number}"
-        if len(self._followed) < FOLLOWED_MAX:
-            self._followed.append(value)
+        if id(value) in self._followed:
+            return f"#{self._followed[id(value)][0]}"
+        if len(self._followed) < self.followed_max:
+            self._followed[id(value)] = len(self._followed), value
             if (text := self._object_text(value)) is not None:
                 return text
         self.is_complete = False

@@ -6,7 +6,7 @@ to the last, and no worker starts meanwhile. Nor does another reset; see `reset_
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
@@ -381,8 +381,10 @@ def refuse_running(inventory: Inventory, members: Sequence[GroupMember]) -> None
     )
 
 
-def apply_reset(admin: Admin, plan: ResetPlan) -> int:
+def apply_reset(admin: Admin, plan: ResetPlan, steps: Iterable[Callable[[], object]] = ()) -> int:
     """Return how many dead letters it has dropped, because their records are read again.
+
+    `steps` are taken while no worker can start, before any topic is deleted.
 
     Raises:
         ClientError: the cluster refuses; running the reset again resumes it.
@@ -407,6 +409,9 @@ def apply_reset(admin: Admin, plan: ResetPlan) -> int:
         _carry_letters(admin, plan.app, store, lock)
         for sink in plan.cleared:
             clear_sink(admin, plan.app, sink, lock.keep)
+        for step in steps:
+            lock.keep()
+            step()
         left = set(plan.topics).intersection(admin.partition_counts())
         delete_resources(admin, plan.app, topics=left, producers=(), before_step=lock.keep)
         if plan.offsets:

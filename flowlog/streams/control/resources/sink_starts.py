@@ -67,11 +67,16 @@ class SinkStart:
     is_unchecked: bool = False
 
 
+def sink_id(app: str, name: str, topic_id: str) -> str:
+    """See `SinkRun.id`."""
+    return f"{app}/{name}/{topic_id}"
+
+
 def run_of(sink: DeclaredSink, topic_id: str, partitions: Sequence[int]) -> SinkRun:
     """What the sink is opened with."""
     topic = sink.topic
     return SinkRun(
-        id=f"{sink.app}/{sink.name}/{topic_id}",
+        id=sink_id(sink.app, sink.name, topic_id),
         topic=topic.name,
         partitions=partitions,
         key_type=topic.key_serde_or_text.type,

@@ -156,7 +156,7 @@ class LockstepWorker:
 
     # Running
 
-    def start(self, *, wipe_state: bool = False) -> None:
+    def start(self, *, wipe_state: bool = False, takes_batches: bool = False) -> None:
         """Join the group and restore all tasks. They read nothing yet."""
         self.crash()
         if wipe_state:
@@ -166,6 +166,7 @@ class LockstepWorker:
             StateMemory(),
             0,
             is_lockstep=True,
+            takes_batches=takes_batches,
             open_calls=lambda _: SteppedCalls(self._transport.machine),
         )
         session = self.session = Session(self._app, self._transport, options, threading.Event())

@@ -1,0 +1,158 @@
+"""What a worker's process does under `flowlog dev` before it works; see `processes/reloading.py`."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from collections.abc import Collection
+from concurrent.futures import wait
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from flowlog.base.background import in_background
+from flowlog.base.text_values import plural
+from flowlog.cli.processes.dev_link import DevLink
+from flowlog.config.sections import WorkerSettings
+from flowlog.errors import FlowlogError
+from flowlog.streams.control.commands.recompute.recompute import Decision, Recompute
+from flowlog.streams.control.commands.recompute.recompute_plan import RecomputePlan, listed
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.direct.transport import admin_of
+
+from . import options
+from .apps import load_app_with_login
+from .progress import progress
+
+POLL_S: Final = 0.2
+REPORT_S: Final = 2.0
+"""How often progress is a line, where there is no terminal for a bar."""
+_IS_HELD: Final = re.compile(r"\block(ed)?\b|in use|temporarily unavailable", re.IGNORECASE)
+
+
+def prepare_worker(link: DevLink, target: str, own: WorkerSettings) -> Any | None:
+    """Return the app if this process is to run its worker; None after a recompute.
+
+    Raises:
+        FlowlogError: the code fails, or does not fit the state that is kept.
+    """
+    started_s = time.monotonic()
+    try:
+        app = load_app_with_login(target)
+    except FlowlogError as error:
+        if link.role == "follow" or _IS_HELD.search(str(error.__cause__)):
+            link.request("busy")
+        raise
+    if link.role != "follow":
+        admin, state_dir = admin_of(options.current().cluster()), Path(own.state_dir or "")
+        recompute = Recompute(
+            admin, app.topology(), record_dir=link.record_dir, state_dir=state_dir
+        )
+        decision = _decide(link, recompute)
+        if decision.action == "recompute":
+            _recompute(link, app, admin, recompute, decision, started_s)
+            return None
+        link.request("stop")
+        recompute.apply(decision)
+    link.request("run")
+    return app
+
+
+def _decide(link: DevLink, recompute: Recompute) -> Decision:
+    answers = []
+
+    def agrees(reason: str, risks: Collection[str]) -> bool:
+        lines = [f"{reason}. Recomputing would:", *(f"  - {risk}" for risk in risks)]
+        answers.append(link.request("ask", "\n".join([*lines, "Recompute? [y/N]"])))
+        return answers[-1] == "yes"
+
+    decision = recompute.decide(agrees, is_save=link.role == "save")
+    if decision.action == "keep":
+        line = f"kept the state, although {decision.reason}"
+        if answers == ["nobody"] and decision.plan is not None:
+            line += f": there is no terminal to ask at, and recomputing would {'; '.join(decision.plan.risks)}"
+        link.request("say", line)
+        for finding in (one for one in recompute.edit.change.findings if one.code):
+            hint = "undo the edit; or save it again at a terminal, and agree to the recompute"
+            raise FlowlogError(finding.message, code=finding.code, hint=hint)
+    return decision
+
+
+def _recompute(
+    link: DevLink,
+    app: Any,
+    admin: Admin,
+    recompute: Recompute,
+    decision: Decision,
+    started_s: float,
+) -> None:
+    plan, rereads = decision.plan, decision.rereads or {}
+    assert plan is not None, "a recompute has a plan"
+    if plan.risks:  # The time of the question does not count.
+        started_s = time.monotonic()
+    link.request("trial")
+    from flowlog.running.trial import Trial
+
+    trial = Trial(app, admin, plan.inputs, {name: one.rows for name, one in rereads.items()})
+    try:
+        with progress("trying the new code", lambda: trial.record_count, None):
+            trial.run()
+    except FlowlogError as error:
+        error.hint = ". ".join(filter(None, (error.hint, _AFTER_FAILURE)))
+        raise
+    link.request("stop")
+    recompute.apply(decision)
+    link.request("start")
+    _watch(link, app, admin, trial.record_count, {x: len(one.rows) for x, one in rereads.items()})
+    duration_s = time.monotonic() - started_s
+    link.request(
+        "say", summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
+    )
+    for note in plan.notes:
+        link.request("say", f"warning: {note}")
+
+
+_AFTER_FAILURE: Final = "Nothing was recomputed. To run this code on new records only, start flowlog dev with --keep-state"
+
+
+def summary(
+    topology: Topology, reason: str, plan: RecomputePlan, record_count: int, duration_s: float
+) -> str:
+    """The line that says what a recompute has done."""
+    tables = listed([node.name for _, node in topology.tables()] or [topology.app])
+    line = (
+        f"{reason}: recomputed {tables} from {plural(record_count, 'record')} in {duration_s:.1f} s"
+    )
+    outputs = [
+        *(f"topic {one}" for one in plan.outputs),
+        *(x.info.description for x in plan.cleared),
+    ]
+    return f"{line}, and rewrote {listed(list(dict.fromkeys(outputs)))}" if outputs else line
+
+
+def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, int]) -> None:
+    """Return when the worker has caught up. If it fails, `flowlog dev` ends this process."""
+    topology, done = app.topology(), 0
+    inputs = set(topology.source_topics()) - topology.own_topics()
+    # A sink that gathers rows for a minute must not hold up the line.
+    has_quick_sinks = all(x.kind == "source" or x.info.batch_s <= 1 for x in topology.connectors)
+
+    def wait_for_worker() -> None:
+        for topic, count in reread.items():
+            while sum(admin.end_offsets(admin.partitions([topic])).values()) < count:
+                time.sleep(POLL_S / 4)
+        with app.connect(admin.settings.bootstrap, settings=admin.settings.properties) as client:
+            client.caught_up(timeout="7d", sinks=has_quick_sinks)
+
+    waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()
+    with progress("recomputing", lambda: done, total):
+        while not wait([waiting], POLL_S).done:
+            with suppress(FlowlogError):  # The group may not exist yet.
+                offsets = (x.offset for x in admin.commits(topology.app) if x.topic in inputs)
+                done = min(total, sum(max(0, one) for one in offsets))
+            if not sys.stderr.isatty() and time.monotonic() >= report_s + REPORT_S:
+                link.request("say", f"recomputing: {done:,} of {plural(total, 'record')}")
+                report_s = time.monotonic()
+    waiting.result()

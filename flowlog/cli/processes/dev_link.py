@@ -1,0 +1,91 @@
+"""The messages between `flowlog dev` and a process that has imported the user's app."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from flowlog.base.processes import message_pipe
+
+VARIABLE: Final = "FLOWLOG_DEV_LINK"
+
+Role = Literal["start", "save", "follow"]
+"""The first two compare the code with the state. "follow" only runs the worker after a recompute."""
+Request = Literal["ask", "say", "trial", "stop", "start", "run", "busy"]
+"""What a child sends. It gets an answer to each.
+
+ask: put this question to the user. say: print this line.
+trial: it tries the code, so import it in another process meanwhile.
+stop: stop the earlier worker. From now on, the child must not be interrupted by a save.
+start: the state is deleted, so let that other process run the worker.
+run: it is going to run the worker itself. A follower sends this first, and waits for its turn.
+busy: the import has failed, perhaps because the earlier worker holds a port or a lock.
+"""
+Answer = Literal["yes", "no", "nobody"]
+""""nobody": there is no terminal to ask at."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Terms:
+    descriptor: int
+    role: Role
+    record_dir: str
+
+
+class DevLink:
+    """The child's end."""
+
+    def __init__(self, terms: _Terms) -> None:
+        os.set_inheritable(terms.descriptor, False)
+        self._pipe = message_pipe(terms.descriptor)
+        self.role, self.record_dir = terms.role, Path(terms.record_dir)
+
+    @classmethod
+    def from_environment(cls) -> DevLink | None:
+        """None unless `flowlog dev` has started this process, and recomputes."""
+        text = os.environ.pop(VARIABLE, "")
+        return cls(msgspec.json.decode(text, type=_Terms)) if text else None
+
+    def request(self, kind: Request, text: str = "") -> str:
+        """Return the `Answer`. The process exits if `flowlog dev` is gone."""
+        try:
+            self._pipe.send_bytes(msgspec.json.encode((kind, text)))
+            return self._pipe.recv_bytes().decode()
+        except (EOFError, OSError):
+            raise SystemExit(0) from None
+
+
+class ChildLink:
+    """The parent's end. Start the child with `descriptor` and `variables`, and then `listen`."""
+
+    def __init__(self, role: Role, record_dir: Path) -> None:
+        own, self._theirs = socket.socketpair()
+        self._pipe = message_pipe(own.detach())
+        self._lock = threading.Lock()
+        self.descriptor = self._theirs.fileno()
+        terms = _Terms(self.descriptor, role, str(record_dir))
+        self.variables = {VARIABLE: msgspec.json.encode(terms).decode()}
+
+    def listen(self, on_request: Callable[[Request, str], object]) -> None:
+        """Call the function in a thread, until the child has ended."""
+        self._theirs.close()
+        threading.Thread(target=self._read, args=(on_request,), daemon=True).start()
+
+    def answer(self, answer: Answer) -> None:
+        with self._lock, suppress(OSError):  # The child's exit is an event of its own.
+            self._pipe.send_bytes(answer.encode())
+
+    def _read(self, on_request: Callable[[Request, str], object]) -> None:
+        with suppress(EOFError, OSError):
+            while True:
+                on_request(*msgspec.json.decode(self._pipe.recv_bytes()))
+        with self._lock:
+            self._pipe.close()

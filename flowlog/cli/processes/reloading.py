@@ -1,0 +1,186 @@
+"""Which of the app's processes run under `flowlog dev`, from a save until the new code works.
+
+A *candidate* imports the new code and decides what becomes of the state, while the earlier worker goes
+on. Usually it then becomes the worker. A recompute needs a *follower* for that, because the candidate's
+trial may have changed the variables of the user's modules. `cli/dev_worker.py` is their side.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from typing import Protocol
+
+from .children import Child, ChildRequest, Events, Typed
+from .dev_link import Answer, Role
+from .session import DevSession
+
+
+class Keyboard(Protocol):
+    def listen(self) -> bool:
+        """From now on, typed lines are `Typed` events. False if there is no terminal."""
+
+
+class TerminalKeyboard:
+    """Standard input is read only once there has been a question."""
+
+    def __init__(self, events: Events) -> None:
+        self._events = events
+        self._thread: threading.Thread | None = None
+
+    def listen(self) -> bool:
+        import termios
+
+        try:
+            if os.tcgetpgrp(0) != os.getpgrp():  # A job in the background would be suspended.
+                return False
+            termios.tcflush(0, termios.TCIFLUSH)  # What was typed earlier is no answer.
+        except (OSError, termios.error):
+            if not os.isatty(0):
+                return False
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = threading.Thread(target=self._read, name="keyboard", daemon=True)
+            self._thread.start()
+        return True
+
+    def _read(self) -> None:
+        try:
+            while line := os.read(0, 4096):
+                self._events.put(Typed(line.decode(errors="replace").strip()))
+        except OSError:
+            pass
+        self._events.put(Typed(""))
+
+
+class Reloader:
+    """Its methods are called by the thread that reads the events."""
+
+    def __init__(
+        self,
+        session: DevSession,
+        app: str,
+        keyboard: Keyboard,
+        *,
+        recomputes: bool,
+        say: Callable[[str], None],
+        ask: Callable[[str], None],
+    ) -> None:
+        self._session, self._app, self._keyboard = session, app, keyboard
+        self._recomputes, self._say, self._ask = recomputes, say, ask
+        self._candidate: Child | None = None
+        self._follower: Child | None = None
+        self._role: Role = "start"
+        self._is_asking = self._is_deleting = self._has_later_save = False
+        self._is_follower_waiting = False
+        self._is_watching = False
+        """Whether the candidate only waits for the follower to catch up."""
+
+    def load(self, role: Role) -> None:
+        """Begin with the code as it is now, and give up the code of an earlier save."""
+        if not self._recomputes:
+            self._session.stop_worker()
+            self._session.start_worker(self._app)
+        elif self._is_deleting:
+            self._has_later_save = True
+        else:
+            self._give_up()
+            self._has_later_save = False
+            self._role, self._candidate = role, self._session.start_linked(self._app, role)
+
+    def on_request(self, request: ChildRequest) -> None:
+        child = request.child
+        if child is self._candidate:
+            self._serve_candidate(child, request)
+        elif child is self._follower and request.kind == "busy":
+            child.stop()
+            self._follower = None
+        elif child is self._follower:
+            self._is_follower_waiting = True
+        elif child is self._session.worker and request.kind == "busy":
+            self._start_alone()
+        elif child is self._session.worker:  # A follower whose import took longer than the reset.
+            child.answer("yes")
+
+    def on_typed(self, line: str) -> None:
+        if self._is_asking and self._candidate is not None:
+            self._is_asking = False
+            self._candidate.answer("yes" if line.lower() in ("y", "yes") else "no")
+
+    def on_exit(self, child: Child, code: int) -> bool:
+        """Return whether the app has ended with this child."""
+        session = self._session
+        if child is self._follower:
+            self._follower = None
+            return False
+        if child is session.worker:
+            session.worker = None
+            if self._is_watching:
+                self._give_up()
+            return self._candidate is None
+        if child is not self._candidate:
+            return False
+        has_failed = code != 0 and not self._is_watching
+        self._give_up()
+        if self._has_later_save:
+            self.load("save")
+            return False
+        if has_failed and session.worker is not None:
+            self._say("the earlier code keeps running, and its state is unchanged")
+        return session.worker is None
+
+    def _serve_candidate(self, child: Child, request: ChildRequest) -> None:
+        session = self._session
+        answer: Answer = "yes"
+        match request.kind:
+            case "ask" if self._keyboard.listen():
+                self._is_asking = True
+                self._ask(request.text)
+                return
+            case "ask":
+                answer = "nobody"
+            case "say":
+                self._say(request.text)
+            case "trial":
+                self._is_follower_waiting = False
+                self._follower = session.start_linked(self._app, "follow")
+            case "stop":
+                self._is_deleting = True
+                session.stop_worker()
+            case "busy" if session.worker is not None:
+                session.stop_worker()
+                self.load(self._role)
+                return
+            case "start" | "run" if self._has_later_save:
+                self._is_deleting = False
+                self.load("save")
+                return
+            case "start" if self._follower is None:
+                self._start_alone()
+                return
+            case "start":
+                self._start_follower()
+            case "run":
+                session.worker, self._candidate, self._is_deleting = child, None, False
+        child.answer(answer)
+
+    def _start_follower(self) -> None:
+        if self._follower is not None and self._is_follower_waiting:
+            self._follower.answer("yes")
+        self._session.worker, self._follower = self._follower, None
+        self._is_deleting, self._is_watching = False, True
+
+    def _start_alone(self) -> None:
+        """The follower's import has failed, perhaps because the candidate holds a port or a lock."""
+        self._give_up()
+        self._session.stop_worker()
+        self._session.start_worker(self._app)
+        self._say("the state is deleted, and the app computes it again")
+
+    def _give_up(self) -> None:
+        """Neither has anything to save, and a trial may be caught in the user's endless loop."""
+        for child in self._candidate, self._follower:
+            if child is not None:
+                child.stop(timeout_s=2)
+        self._candidate = self._follower = None
+        self._is_asking = self._is_deleting = self._is_watching = False

@@ -1,0 +1,75 @@
+"""Runs an app over a copy of its input, in memory, to see whether it fails. Its results are dropped."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stdout
+
+from flowlog.base.own_process import rare_garbage_collection
+from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
+from flowlog.streams.control.logs.connector_log import note_history_end
+from flowlog.streams.ports import Admin, OutRow
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.memory.lockstep import LockstepWorker
+from flowlog.streams.topology.history import history_topics
+
+
+class Trial:
+    """`rows`: the records of further topics, in place of those that the cluster has."""
+
+    def __init__(
+        self,
+        app: RunnableApp,
+        admin: Admin,
+        topics: Collection[str],
+        rows: Mapping[str, Sequence[OutRow]],
+    ) -> None:
+        self._app, self._admin, self._rows = app, admin, rows
+        self._ranges = stable_ranges(admin, admin.partitions(topics))
+        self.record_count = 0
+        """How many records it has copied so far."""
+
+    def run(self) -> None:
+        """Raises what would stop a worker, such as `ProcessingError`."""
+        topology = self._app.topology()
+        count = max((part.number + 1 for part in self._ranges), default=self._app.partitions or 1)
+        with _silence(), rare_garbage_collection():
+            worker = LockstepWorker(topology, partitions=count, now_ms=self._admin.clock.now_ms())
+            self._copy_input(worker)
+            for topic in history_topics(topology):
+                note_history_end(worker.admin, topology.app, topic)
+            self._app.set_query_service(worker.tables)
+            try:
+                worker.start(takes_batches=True)
+                worker.detect_backlogs()
+                worker.run()
+            finally:
+                worker.crash()
+                self._app.set_query_service(None)
+
+    def _copy_input(self, worker: LockstepWorker) -> None:
+        for part, held in self._ranges.items():
+            worker.maybe_add_topic(part.topic)
+            logs = worker.logs(part.topic)
+            append = logs[part.number % len(logs)].append
+            for one in BoundedReader(self._admin, {part: held}, on_deleted=skip_deleted):
+                append((one.key(), one.value(), one.timestamp()[1], one.headers(), None))
+                self.record_count += 1
+        for topic, rows in self._rows.items():
+            for row in rows:
+                worker.write(topic, row)
+            self.record_count += len(rows)
+
+
+@contextmanager
+def _silence() -> Iterator[None]:
+    """The worker that follows prints and logs the same."""
+    before = logging.root.manager.disable
+    logging.disable()
+    try:
+        with open(os.devnull, "w") as nowhere, redirect_stdout(nowhere):
+            yield
+    finally:
+        logging.disable(before)

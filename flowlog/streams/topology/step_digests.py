@@ -1,0 +1,179 @@
+"""A digest of each part of an app, by which `flowlog dev` tells an edit from a comment.
+
+A digest that differs without need costs a recompute, and one that misses an edit leaves old rows. So
+these go further than those of indexes: into objects, annotations and flowlog's own wrappers.
+"""
+
+from __future__ import annotations
+
+import ast
+import dis
+import sys
+import sysconfig
+import typing
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import fields
+from functools import cache, cached_property, partial
+from pathlib import Path
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final
+
+from .code_digest import CodeDigest
+from .compile import all_steps
+from .connectors import DeclaredConnector
+from .nodes import Node
+from .topics import Topic
+from .topology import Topology
+
+WHOLE_APP: Final = "app settings"
+_NOT_RESULTS: Final = "children", "indexes", "backfill", "backfilled_outputs"
+"""The fields of a step that do not change what it computes from the whole input."""
+_TOPIC_FIELDS: Final = "key_serde", "value_serde", "timestamp_of", "partitions", "partitioner"
+_FIELD_OPTIONS: Final = "__struct_defaults__", "__struct_encode_fields__", "__pydantic_fields__"
+_LIBRARY_FOLDERS: Final = (
+    *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")),
+    f"{Path(__file__).parents[2]}/",
+)
+
+
+def part_of(connector: DeclaredConnector) -> str:
+    """A connector's name among the digests."""
+    return f"{connector.kind} {connector.name}"
+
+
+def step_digests(topology: Topology) -> dict[str, str]:
+    """By names such as "step revenue" or "source sales". Call it before the app's code has run."""
+    parts: dict[str, list[object]] = defaultdict(list)
+    parts[WHOLE_APP] = [topology.app, topology.on_error, topology.time_rules]
+    stores = [node for _, node in topology.stores()]
+    for node in dict.fromkeys([*all_steps(topology), *stores, *topology.global_tables]):
+        own = {x.name: getattr(node, x.name) for x in fields(node) if x.name not in _NOT_RESULTS}
+        topics = [_declaration(one) for one in own.values() if isinstance(one, Topic)]
+        parts[f"step {node.name}"].append((type(node), own, topics))
+    for one in topology.connectors:
+        outside = (one.source, one.is_history) if one.kind == "source" else one.sink
+        parts[part_of(one)].append((outside, one.on_error, _declaration(one.topic)))
+    for resource in topology.resources:
+        parts[f"resource {resource.name}"].append(resource.function)
+    return {
+        name: "".join(sorted(_StepDigest(one).digest.hex()[:16] for one in found))
+        for name, found in parts.items()
+    }
+
+
+def _declaration(topic: Topic[Any, Any]) -> list[object]:
+    return [topic.name, *(getattr(topic, name) for name in _TOPIC_FIELDS)]
+
+
+class _StepDigest(CodeDigest):
+    """Other steps count by their names, because each has a digest of its own."""
+
+    followed_max = sys.maxsize
+
+    def _text(self, value: Any, names: Collection[str] = ()) -> str:
+        if isinstance(value, Node | Topic):
+            return f"<{value.name}>"
+        if isinstance(value, ModuleType) and _is_installed(value.__name__):
+            return value.__name__
+        if isinstance(value, ModuleType):  # With the names, or two swapped constants would match.
+            read = {name: vars(value)[name] for name in sorted(names) if name in vars(value)}
+            return self._text(tuple(read.items()), set(names) - read.keys())
+        return super()._text(value, names)
+
+    def _object_text(self, value: Any) -> str | None:
+        if isinstance(value, list | dict | partial):
+            return super()._object_text(value)
+        if (origin := typing.get_origin(value)) is not None:
+            return self._text((origin, typing.get_args(value), getattr(value, "__metadata__", ())))
+        if isinstance(value, MethodType):
+            return self._text((value.__func__, value.__self__))
+        if isinstance(value, FunctionType):
+            return self._function_text(value)
+        if isinstance(value, type):
+            return (
+                value.__qualname__ if _is_installed(value.__module__) else self._class_text(value)
+            )
+        return self._instance_text(value)
+
+    def _function_text(self, function: FunctionType) -> str:
+        if _is_installed(function.__globals__.get("__name__", "")):
+            return function.__code__.co_qualname + self._text(tuple(_enclosed(function)))
+        imported = tuple(_imported_inside(function.__code__))
+        return super()._function_text(function) + self._text(imported)
+
+    def _class_text(self, cls: type) -> str:
+        members: list[object] = [cls.__name__, *(getattr(cls, x, None) for x in _FIELD_OPTIONS)]
+        if (config := getattr(cls, "__struct_config__", None)) is not None:
+            members.append((config.tag, config.tag_field, config.forbid_unknown_fields))
+        try:
+            members.append(typing.get_type_hints(cls, include_extras=True))
+        except Exception:  # An annotation may name a local class, or be any expression.
+            members.append(vars(cls).get("__annotations__"))
+        for base in (one for one in cls.__mro__ if not _is_installed(one.__module__)):
+            for name, member in sorted(vars(base).items()):
+                if isinstance(member, property | cached_property):
+                    member = member.fget if isinstance(member, property) else member.func
+                member = getattr(member, "__func__", member)
+                if isinstance(member, FunctionType) or not name.startswith("__"):
+                    members.append((name, member))
+        return self._text(tuple(members))
+
+    def _instance_text(self, value: Any) -> str:
+        cls = type(value)
+        is_ours = cls.__module__.startswith("flowlog.")
+        if is_ours and hasattr(value, "_roots"):
+            return "<app>"
+        if is_ours or not _is_installed(cls.__module__):
+            slots = [x for base in cls.__mro__ for x in getattr(base, "__slots__", ())]
+            names = {*getattr(value, "__dict__", ()), *slots} - {"__dict__", "__weakref__"}
+            return self._text((cls, *((x, getattr(value, x, None)) for x in sorted(names))))
+        if (wrapped := getattr(value, "__dict__", {}).get("__wrapped__")) is not None:
+            return self._text(wrapped)
+        if cls.__module__ == "numpy" and hasattr(value, "tolist"):  # Its text leaves out items.
+            return repr(value.tolist())
+        if cls.__name__ == "SimpleNamespace":
+            return self._text(vars(value))
+        text = repr(value)
+        return cls.__qualname__ if " at 0x" in text else text
+
+
+@cache
+def _is_installed(module: str) -> bool:
+    """Whether it belongs to Python, flowlog or another package that no edit changes."""
+    if module.partition(".")[0] in ("builtins", "flowlog"):
+        return True
+    if module not in sys.modules:
+        return False
+    file = getattr(sys.modules[module], "__file__", None)
+    if file is None:
+        return module.partition(".")[0] in sys.stdlib_module_names
+    return bool(file.startswith(_LIBRARY_FOLDERS)) or "/site-packages/" in file
+
+
+def _enclosed(function: FunctionType) -> Iterator[object]:
+    yield function.__defaults__
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # An empty cell.
+            yield cell.cell_contents
+
+
+def _imported_inside(code: CodeType) -> Iterator[str]:
+    """The modules beside a function's file that it may import only when it is called."""
+    for name in _imports(code):
+        path = Path(code.co_filename).parent / name.replace(".", "/")
+        for file in path.with_suffix(".py"), *sorted(path.glob("*.py") if name else ()):
+            with suppress(OSError):
+                source = file.read_bytes()
+                try:
+                    yield ast.dump(ast.parse(source))
+                except (SyntaxError, ValueError):
+                    yield repr(source)
+
+
+def _imports(code: CodeType) -> Iterator[str]:
+    yield from (one.argval for one in dis.get_instructions(code) if one.opname == "IMPORT_NAME")
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _imports(inner)

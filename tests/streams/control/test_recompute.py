@@ -1,0 +1,424 @@
+"""What `flowlog dev` decides about an edit, and what its recompute leaves, on a cluster in memory."""
+
+from __future__ import annotations
+
+import importlib
+import sqlite3
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from flowlog.client.offsets import Partition
+from flowlog.errors import FlowlogError
+from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.running.trial import Trial
+from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
+from flowlog.streams.control.commands.recompute.recompute import Recompute
+from flowlog.streams.control.resources.connector_runs import outside_run
+from flowlog.streams.errors import ProcessingError
+from flowlog.streams.testing import TopologyTestDriver
+from flowlog.streams.topology.step_digests import step_digests
+
+SHOP = """
+import functools
+from dataclasses import dataclass
+
+import flowlog as fl
+import rates
+
+app = fl.App("shop")
+orders = app.topic("orders", value=int)
+
+
+@app.table(orders)
+def spent(total: int, cents: int) -> int:
+    return total + cents
+
+
+spent.to("totals")
+"""
+RATES = """
+from dataclasses import dataclass
+
+
+@dataclass
+class Tax:
+    percent: int = 10
+
+    def on(self, cents):
+        return cents * self.percent // 100
+
+
+TAX = Tax(20)
+LOW, HIGH, UNUSED = 1, 2, 3
+BY_NAME = {"a": [1]}
+"""
+BANK = """
+from dataclasses import dataclass
+
+import flowlog as fl
+
+app = fl.App("bank")
+
+
+@dataclass(frozen=True)
+class Deposit:
+    amount: int
+
+
+@dataclass(frozen=True)
+class Deposited:
+    amount: int
+
+
+accounts = app.aggregate("accounts", state=int)
+
+
+@accounts.command
+def deposit(balance: int, command: Deposit) -> Deposited:
+    return Deposited(command.amount)
+
+
+@accounts.apply
+def deposited(balance: int, event: Deposited) -> int:
+    return balance + event.amount
+
+
+@app.stream(accounts.events, to="receipts")
+def receipt(event: Deposited) -> str:
+    return "thanks"
+"""
+DOUBLED = SHOP.replace("total + cents", "total + 2 * cents")
+TO_SQL = 'spent.to(fl.io.sql("sqlite:///shop.db", table="spent"))\n'
+
+
+class Dev:
+    """Takes the steps of `cli/dev_worker.py`. `risks` are those of the last question."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.risks = folder, ""
+        self.driver: TopologyTestDriver | None = None
+
+    def load(self, code: str, rates: str = RATES):
+        for name, text in ("rates", rates), ("edited_shop", code):
+            (self.folder / f"{name}.py").write_text(text)
+            sys.modules.pop(name, None)
+        importlib.invalidate_caches()
+        return importlib.import_module("edited_shop")
+
+    def start(self, code: str, *, sends: bool = True) -> None:
+        self.module = self.load(code)
+        self.driver = self.module.app.test().__enter__()
+        self.worker = self.driver._worker
+        self.admin = self.worker.admin
+        assert self.save(code) == "restart"
+        for key, cents in (("ada", 1), ("bob", 10), ("ada", 100)) if sends else ():
+            self.driver.send("orders", cents, key=key)
+
+    def save(self, code: str, *, agrees: bool = False, is_save: bool = True) -> str:
+        def ask(_reason: str, risks: list[str]) -> bool:
+            self.risks = "; ".join(risks)
+            return agrees
+
+        module, self.risks = self.load(code), ""
+        recompute = Recompute(self.admin, module.app.topology(), record_dir=self.folder)
+        self.decision = decision = recompute.decide(ask, is_save=is_save)
+        if decision.action == "recompute":
+            Trial(module.app, self.admin, decision.plan.inputs, {}).run()
+        self.worker.crash()
+        recompute.apply(decision)
+        if decision.action == "recompute":
+            self.worker._stores.clear()
+        if decision.action == "recompute" or recompute.edit.change.can_start:
+            self.module = module
+            self.worker.deploy(module.app.topology().for_tests())
+            self.driver._continue_with(module.app, self.worker)
+        return decision.action
+
+    def rows(self, table: str = "spent") -> dict:
+        return dict(self.driver.table(getattr(self.module, table)).items())
+
+    def values(self, topic: str) -> list[bytes]:
+        return [one.value() for one in self.worker.cluster.read(topic)]
+
+    def expire_first_order(self) -> None:
+        self.admin.delete_records({Partition("orders", 0): 1})
+
+    def write_to_sink(self) -> None:
+        """A test's worker runs no sinks."""
+        [sink] = self.module.app.topology().connectors
+        with sink.sink.open(outside_run(self.admin, sink)[1]) as writer:
+            writer.write(SinkBatch(0, [SinkRow("ada", 1, 0, 0, ())], None, 1))
+
+
+@pytest.fixture
+def dev(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Dev]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    made = Dev(tmp_path)
+    yield made
+    if made.driver is not None:
+        made.driver.__exit__()
+    for name in "rates", "edited_shop":
+        sys.modules.pop(name, None)
+
+
+def sql(statement: str) -> list[tuple]:
+    with closing(sqlite3.connect("shop.db")) as database, database:
+        return database.execute(statement).fetchall()
+
+
+# What counts as an edit
+
+
+@pytest.mark.parametrize(
+    ("use", "old", "new", "differs"),
+    [
+        ("rates.LOW - rates.HIGH", "= 1, 2, 3", "= 2, 1, 3", True),
+        ("rates.LOW", "= 1, 2, 3", "= 1, 2, 4", False),
+        ("rates.TAX.on(cents)", "Tax(20)", "Tax(21)", True),
+        ("rates.TAX.on(cents)", "// 100", "// 99", True),
+        ("rates.Tax().on(cents)", "= 10\n", "= 11\n", True),
+        ("rates.BY_NAME['a'][0]", "[1]", "[2]", True),
+        ("cached(cents)", "Tax(20)", "Tax(21)", True),
+        ("late()", "= 1, 2, 3", "= 5, 2, 3", True),
+        ("late() + cached(cents)", "TAX =", "# The usual one.\nTAX =", False),
+    ],
+)
+def test_a_step_differs_if_something_that_it_reads_does(dev: Dev, use, old, new, differs) -> None:
+    helpers = "cached = functools.cache(lambda cents: rates.TAX.on(cents))\n"
+    helpers += "def late():\n    from rates import LOW\n    return LOW\n"
+    code = SHOP.replace("total + cents", f"total + {use}") + helpers
+    before = step_digests(dev.load(code).app.topology())
+    after = step_digests(dev.load(code, RATES.replace(old, new)).app.topology())
+    assert [name for name in before if before[name] != after[name]] == ["step spent"] * differs
+
+
+def test_a_comment_recomputes_nothing(dev: Dev) -> None:
+    dev.start(SHOP)
+    topic_ids = dict(dev.worker.cluster.topic_ids)
+    assert dev.save("# The shop.\n\n" + SHOP) == "restart"
+    assert dev.worker.cluster.topic_ids == topic_ids
+
+
+# What a recompute leaves
+
+
+def test_a_corrected_fold_is_recomputed_unasked_and_its_topic_has_each_result_once(dev: Dev) -> None:
+    dev.start(SHOP)
+    assert (dev.save(DOUBLED), dev.risks) == ("recompute", "")
+    assert dev.decision.reason == "spent has changed"
+    assert dev.rows() == {"ada": 202, "bob": 20}
+    assert sorted(dev.values("totals")) == [b"20", b"202"]
+    assert dev.save(DOUBLED) == "restart"
+
+
+def test_code_that_fails_on_a_record_changes_nothing(dev: Dev) -> None:
+    dev.start(SHOP)
+    with pytest.raises(ProcessingError, match="ZeroDivisionError"):
+        dev.save(SHOP.replace("total + cents", "total + 1 // (cents - 100)"))
+    assert dev.rows() == {"ada": 101, "bob": 10}
+    assert dev.save(SHOP) == "restart"
+
+
+def test_dead_letters_of_records_that_are_read_again_are_dropped(dev: Dev) -> None:
+    code = SHOP.replace('"shop"', '"shop", on_error=fl.dlq()')
+    dev.start(code.replace("total + cents", "total + cents + 0 // (cents - 10)"))
+    assert len(dev.driver.dead_letters()) == 1
+    assert dev.save(code) == "recompute"
+    assert (dev.driver.dead_letters(), dev.rows()) == ([], {"ada": 101, "bob": 10})
+
+
+def test_a_migration_is_run_instead(dev: Dev) -> None:
+    dev.start(SHOP)
+    code = SHOP.replace("total: int, cents: int) -> int", "total: str, cents: int) -> str")
+    code = code.replace("total + cents", "total + str(cents)")
+    assert dev.save(code + "@spent.migrate\ndef _(old: int) -> str:\n    return f'{old}!'") == "restart"
+    assert dev.rows() == {"ada": "101!", "bob": "10!"}
+
+
+def test_data_without_a_record_is_judged_by_the_plan_and_its_outputs_need_a_yes(dev: Dev) -> None:
+    dev.start(SHOP)
+    (dev.folder / "shop.json").unlink()
+    assert dev.save(DOUBLED, agrees=True) == "recompute"
+    assert "delete topic totals" in dev.risks
+    assert (dev.save(SHOP), dev.risks) == ("recompute", "")
+
+
+@pytest.mark.parametrize("deleted_count", range(4))
+def test_an_interrupted_recompute_goes_on_without_a_second_question(
+    dev: Dev, deleted_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dev.start(SHOP)
+    dev.expire_first_order()
+    delete, left = dev.admin.delete_topic, iter(range(deleted_count))
+
+    def delete_or_stop(name: str) -> None:
+        if next(left, None) is None:
+            raise KeyboardInterrupt
+        delete(name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(dev.admin, "delete_topic", delete_or_stop)
+        with pytest.raises(KeyboardInterrupt):
+            dev.save(DOUBLED, agrees=True)
+    with pytest.raises(FlowlogError, match="reset"):
+        dev.worker.start()
+    assert (dev.save(DOUBLED), dev.risks) == ("recompute", "")
+    assert dev.rows() == {"ada": 200, "bob": 20}
+    assert sorted(dev.values("totals")) == [b"20", b"200"]
+
+
+# What it asks
+
+
+def test_expired_input_needs_a_yes_and_a_no_is_remembered_until_the_next_edit(dev: Dev) -> None:
+    dev.start(SHOP)
+    dev.expire_first_order()
+    assert dev.save(DOUBLED) == "keep"
+    assert dev.risks == "lack input: up to 1 record of orders expired or got deleted"
+    assert dev.rows() == {"ada": 101, "bob": 10}
+    assert (dev.save(DOUBLED + "# A comment.\n"), dev.risks) == ("keep", "")
+    assert dev.save(DOUBLED, is_save=False) == "keep"
+    assert dev.risks
+    assert dev.save(SHOP, agrees=True) == "recompute", "the other code may have run meanwhile"
+    assert dev.rows() == {"ada": 100, "bob": 10}
+
+
+def test_an_edit_that_leaves_the_rows_right_needs_no_question(dev: Dev) -> None:
+    dev.start(SHOP + "@app.table(orders)\ndef seen(n: int, _: int) -> int:\n    return n + 1\n")
+    dev.expire_first_order()
+    assert (dev.save(SHOP), dev.risks) == ("restart", "")
+
+
+@pytest.mark.parametrize(
+    ("code", "risk"),
+    [
+        (
+            SHOP.replace("value=int", 'value=int, config={"cleanup.policy": "compact"}'),
+            "lack input: orders is compacted",
+        ),
+        (
+            SHOP.replace("table(orders", 'table(orders, window=fl.tumbling("1h"), idle_close="1m"'),
+            "lose the results of spent that depend on the wall clock",
+        ),
+        (
+            SHOP + '@app.stream(orders, to="sent")\nasync def mail(n: int) -> int:\n    return n\n',
+            "make the calls of mail again",
+        ),
+        (
+            SHOP + 'spent.to(fl.io.http("http://127.0.0.1:1/hook"))\n',
+            "write all results to POST http://127.0.0.1:1 again",
+        ),
+        (
+            SHOP + 'loop = app.topic("loop", value=int)\norders.to(loop)\nloop.to("end")\n',
+            "delete topic loop, with any records that other programs wrote to it",
+        ),
+        (
+            SHOP + "@app.stream(orders)\ndef route(n: int, ctx: fl.Ctx) -> None:\n"
+            "    if n < 0:\n        ctx.send(str(n), n)\n",
+            "write results to the topics that a step chooses as it runs a second time",
+        ),
+    ],
+)
+def test_it_asks_before_it_loses_or_repeats_something(dev: Dev, code: str, risk: str) -> None:
+    dev.start(code)
+    topic_ids = dict(dev.worker.cluster.topic_ids)
+    assert dev.save(code.replace("total + cents", "total + 2 * cents")) == "keep"
+    assert risk in dev.risks
+    assert dev.worker.cluster.topic_ids == topic_ids
+
+
+def test_an_aggregate_is_recomputed_from_its_events_and_keeps_what_they_have_caused(dev: Dev) -> None:
+    dev.start(BANK, sends=False)
+    dev.driver.execute(dev.module.accounts, "ada", dev.module.Deposit(5))
+    assert (dev.save(BANK.replace("balance + ", "balance + 2 * ")), dev.risks) == ("recompute", "")
+    assert dev.driver.state(dev.module.accounts, "ada") == 10
+    assert dev.values("receipts") == [b"thanks"]
+
+
+def test_events_that_the_code_cannot_read_are_deleted_only_after_a_yes(dev: Dev) -> None:
+    dev.start(BANK, sends=False)
+    dev.driver.execute(dev.module.accounts, "ada", dev.module.Deposit(5))
+    code = BANK.replace("class Deposited:\n    amount", "class Deposited:\n    cents")
+    code = code.replace("event.amount", "event.cents")
+    assert dev.save(code) == "keep"
+    assert "delete all events of accounts" in dev.risks
+    assert len(dev.values("bank-accounts-events")) == 1
+    assert dev.save(code, agrees=True) == "recompute"
+    assert dev.values("bank-accounts-events") == []
+
+
+# Targets of sinks
+
+
+def test_a_local_table_is_emptied_unasked_and_dropped_only_if_its_columns_do_not_fit(dev: Dev) -> None:
+    dev.start(SHOP + TO_SQL)
+    dev.write_to_sink()
+    sql("create index mine on spent (value)")
+    assert (dev.save(DOUBLED + TO_SQL), dev.risks) == ("recompute", "")
+    assert sql("select * from spent indexed by mine") == sql("select * from flowlog_offsets") == []
+    assert dev.save(SHOP.replace("int, cents: int) -> int", "float, cents: int) -> float") + TO_SQL)
+    assert sql("pragma table_info(spent)") == []
+
+
+def test_rows_that_were_there_before_the_app_need_a_yes(dev: Dev) -> None:
+    sql("create table spent (key text primary key, value integer)")
+    sql("insert into spent values ('mine', 1)")
+    dev.start(SHOP + TO_SQL)
+    dev.write_to_sink()
+    assert dev.save(DOUBLED + TO_SQL) == "keep"
+    assert "delete the rows of spent in sqlite:///shop.db, of which some" in dev.risks
+    assert len(sql("select * from spent")) == 2
+
+
+def test_a_table_that_another_app_writes_is_never_emptied(dev: Dev) -> None:
+    dev.start(SHOP + TO_SQL)
+    dev.write_to_sink()
+    sql("insert into flowlog_offsets values ('other/sink/id', 'spent', 0, 1)")
+    assert dev.save(DOUBLED + TO_SQL, agrees=True) == "recompute"
+    assert dev.risks == "write all results to spent in sqlite:///shop.db again"
+    assert len(sql("select * from spent")) == 1
+
+
+def test_rows_on_another_machine_need_a_yes(dev: Dev, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DatabaseUrl, "is_local", False)
+    dev.start(SHOP + TO_SQL)
+    dev.write_to_sink()
+    assert dev.save(DOUBLED + TO_SQL) == "keep"
+    assert dev.risks == "delete the rows of spent in sqlite:///shop.db, which is on another machine"
+    assert len(sql("select * from spent")) == 1
+
+
+@pytest.mark.parametrize(
+    ("url", "variable", "is_local"),
+    [
+        ("sqlite:///shop.db", "db.example", True),
+        ("postgresql://ada@localhost:5432/shop", "db.example", True),
+        ("mysql://ada@[::1]:3306/shop", "", True),
+        ("postgresql:///shop?host=/run/postgresql", "", True),
+        ("postgresql://ada@db.example/shop", "", False),
+        ("postgresql://127.0.0.1,db.example/shop", "", False),
+        ("postgresql://localhost/shop?hostaddr=192.0.2.1", "", False),
+        ("postgresql:///shop", "db.example", False),
+    ],
+)
+def test_a_database_is_local_only_if_all_of_its_hosts_are(url, variable, is_local, monkeypatch) -> None:
+    monkeypatch.setenv("PGHOST", variable)
+    assert DatabaseUrl(url).is_local == is_local
+
+
+def test_the_parquet_files_of_the_earlier_code_go_and_others_stay(dev: Dev) -> None:
+    to_files = 'spent.to(fl.io.parquet("out"))\n'
+    dev.start(SHOP + to_files)
+    dev.write_to_sink()
+    Path("out/mine.parquet").touch()
+    assert len(list(Path("out").glob("*.parquet"))) == 2
+    renamed = (SHOP + to_files).replace("spent", "paid").replace("int, cents: int) -> int", "float, cents: int) -> float")
+    assert (dev.save(renamed), dev.risks) == ("recompute", "")
+    assert [one.name for one in Path("out").glob("*.parquet")] == ["mine.parquet"]
+    dev.write_to_sink()
