@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.running.trial import Trial
@@ -82,7 +81,7 @@ def deposit(balance: int, command: Deposit) -> Deposited:
     return Deposited(command.amount)
 
 
-@accounts.apply
+@accounts.event
 def deposited(balance: int, event: Deposited) -> int:
     return balance + event.amount
 
@@ -145,7 +144,7 @@ class Dev:
         return [one.value() for one in self.worker.cluster.read(topic)]
 
     def expire_first_order(self) -> None:
-        self.admin.delete_records({Partition("orders", 0): 1})
+        self.worker.logs("orders")[0].start_offset = 1
 
     def write_to_sink(self) -> None:
         """A test's worker runs no sinks."""
@@ -287,6 +286,15 @@ def test_expired_input_needs_a_yes_and_a_no_is_remembered_until_the_next_edit(de
     assert dev.risks
     assert dev.save(SHOP, agrees=True) == "recompute", "the other code may have run meanwhile"
     assert dev.rows() == {"ada": 100, "bob": 10}
+
+
+def test_expired_input_of_a_step_without_state_needs_a_yes_too(dev: Dev) -> None:
+    code = SHOP.partition("@app.table")[0] + 'orders.filter(lambda n: n > 0).to("large")\n'
+    dev.start(code)
+    dev.expire_first_order()
+    assert dev.save(code.replace("> 0", "> 5")) == "keep"
+    assert "1 record of orders expired" in dev.risks
+    assert len(dev.values("large")) == 3
 
 
 def test_an_edit_that_leaves_the_rows_right_needs_no_question(dev: Dev) -> None:

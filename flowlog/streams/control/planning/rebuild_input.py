@@ -65,8 +65,13 @@ def history_topics(topology: Topology, kept: Collection[str]) -> list[str]:
 
 
 def input_gaps(topology: Topology, kept: Collection[str], facts: InputFacts) -> Iterator[str]:
-    """What the recomputed stores would lack. Compaction takes nothing from a table's topic."""
-    for topic in history_topics(topology, kept):
+    """What the recomputed stores would lack."""
+    return gaps_in(topology, history_topics(topology, kept), facts)
+
+
+def gaps_in(topology: Topology, topics: Collection[str], facts: InputFacts) -> Iterator[str]:
+    """Compaction takes nothing from a table's topic."""
+    for topic in topics:
         policy, is_table = facts.policies.get(topic, ""), topic in topology.table_topics()
         deleted = sum(one.end - one.start for one in facts.missed([topic]))
         if deleted and not (is_table and policy == "compact"):

@@ -249,8 +249,12 @@ def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]
 
 
 def repeated_calls(topology: Topology, kept: Collection[str]) -> tuple[str, ...]:
-    """See `RebuildPlan`. A plain function may call the outside too, but nothing shows that."""
-    off = steps_off(topology, kept)
+    """See `RebuildPlan`."""
+    return calling_steps(topology, steps_off(topology, kept))
+
+
+def calling_steps(topology: Topology, off: Collection[object]) -> tuple[str, ...]:
+    """Except those in `off`. A plain function may call the outside too, but nothing shows that."""
     return tuple(
         node.name
         for node in all_steps(topology)

@@ -13,8 +13,8 @@ from flowlog.streams.connectors.clearing import TargetFacts
 from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.commands.reset import ResetFacts, erasure_warning
 from flowlog.streams.control.planning.change_plan import ChangePlan
-from flowlog.streams.control.planning.rebuild_input import InputFacts, input_gaps
-from flowlog.streams.control.planning.rebuild_plan import repeated_calls
+from flowlog.streams.control.planning.rebuild_input import InputFacts, gaps_in
+from flowlog.streams.control.planning.rebuild_plan import calling_steps
 from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.connectors import DeclaredSink, sink_topic
 from flowlog.streams.topology.names import name_and_version
@@ -230,7 +230,9 @@ def _lost_input(
 ) -> Iterator[str]:
     ranges = {part: one for part, one in facts.input.ranges.items() if part.topic not in deleted}
     kept = replace(facts.input, ranges=ranges)
-    for gap in input_gaps(facts.edit.topology, (), kept):
+    topology = facts.edit.topology
+    global_tables = {one.topic.name for one in topology.global_tables}
+    for gap in gaps_in(topology, sorted(_read_topics(topology) - global_tables), kept):
         yield f"lack input: {gap}"
     for sink in (one for one in cleared if not one.owns_topic):
         if any(kept.missed([sink.topic.name])) or "compact" in kept.policies.get(
@@ -274,7 +276,8 @@ def _lost_outputs(
 def _repeats(
     facts: RecomputeFacts, topics: Collection[str | None], sinks: Sequence[DeclaredSink]
 ) -> Iterator[str]:
-    if steps := repeated_calls(facts.edit.topology, ()):
+    topology = facts.edit.topology
+    if steps := calling_steps(topology, set(filter(skips_old_events, all_steps(topology)))):
         yield f"make the calls of {listed(steps)} again, once in a trial and once for the results"
     for sink in sinks:
         yield f"write all results to {sink.info.description} again"
