@@ -44,6 +44,7 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
+from .app_accept import accept_command
 from .app_diff import diff_command
 from .app_forget import forget_command
 from .app_plan import plan_command
@@ -91,6 +92,7 @@ def command() -> None:
 
 
 command.add_command(plan_command)
+command.add_command(accept_command)
 command.add_command(forget_command)
 command.add_command(rebuild_command)
 command.add_command(diff_command)

@@ -22,7 +22,9 @@ from flowlog.streams.activity.reading import (
     other_addresses,
 )
 from flowlog.streams.activity.summary import AppActivity
+from flowlog.streams.control.logs.app_logs import read_stale_tables
 from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.topology.definition import Staleness
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -31,6 +33,8 @@ from .workers import ask_worker
 
 SHARED_S: Final = 1.0
 """A reading serves all pages for so long."""
+STALE_SHARED_S: Final = 15.0
+"""Which tables are stale changes only with a deploy or a command."""
 SPAN_S: Final = 7.0
 """Rates cover at most this time."""
 
@@ -44,6 +48,7 @@ class Activities:
         self._actor = actor
         self._workers = workers
         self._readings: dict[str, list[tuple[float, AppActivity]]] = {}
+        self._stale: dict[str, tuple[float, Mapping[str, Staleness]]] = {}
         self._locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
     def apps(self, sample: Sample) -> dict[str, GroupSample]:
@@ -75,6 +80,17 @@ class Activities:
             hint = "an app is listed once a worker has committed a record"
             raise FlowlogError(f"no app {app!r}", code="APP_NOT_FOUND", hint=hint)
         return group
+
+    def stale_tables(self, app: str) -> Mapping[str, Staleness]:
+        """Empty if the definition log cannot be read: other problems must still be shown."""
+        with self._locks[app]:
+            now_s = time.monotonic()
+            if app not in self._stale or now_s - self._stale[app][0] > STALE_SHARED_S:
+                found: Mapping[str, Staleness] = {}
+                with suppress(FlowlogError):
+                    found = read_stale_tables(admin_of(self._cluster), app)
+                self._stale[app] = now_s, found
+            return self._stale[app][1]
 
     def read(self, group: GroupSample) -> AppActivity:
         """The first reading in a while has no rates."""

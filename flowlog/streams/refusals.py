@@ -10,6 +10,8 @@ from flowlog.streams.topology.definition import MIGRATED_AWAY
 from flowlog.streams.topology.names import name_and_version, reset_topic
 
 UNDO: Final = "undo the change"
+RESET: Final = "stop the workers and reset the app, which writes all results again"
+"""It loses the most, so it ends a hint."""
 
 
 def rebuild_command(tables: Iterable[str] = ()) -> str:
@@ -64,7 +66,7 @@ def offsets_moved(app: str, message: str, topic: str) -> StateError:
         message,
         code="OFFSETS_MOVED",
         hint="to keep the tables, go on from the TIME at which the app stopped, or from the end;"
-        f" to recompute them from the input that is left: flowlog app reset {app}",
+        f" to recompute them from the input that is left, stop the workers and run flowlog app reset {app}",
         try_command=move_command(app, topic),
     )
 
@@ -78,8 +80,8 @@ def replaced(app: str, topic: str, option: str) -> StateError:
         f"topic {topic} was deleted and recreated while {app} was reading it: the offsets of {app}"
         " are no longer valid",
         code="TOPIC_REPLACED",
-        hint="keep the app's tables and read the topic from the start; or recompute them: flowlog"
-        f" app reset {app}{option}",
+        hint="keep the app's tables and read the topic from the start; or, to recompute them, stop the"
+        f" workers and run flowlog app reset {app}{option}",
         try_command=f"flowlog groups reset {app} -t {topic} --to start --force --execute",
     )
 
@@ -134,7 +136,8 @@ def unknown_migration(table: str) -> StateError:
         f"it is unknown whether {table} is migrated: the app's commits or its definition are lost",
         code="CANNOT_MIGRATE",
         hint="run the app once without the migration: with the old type if the migration has not"
-        " begun, and with the new type if it was complete. If it was interrupted, reset the app",
+        " begun, and with the new type if it was complete. If it was interrupted,"
+        f" {RESET}",
     )
 
 
@@ -168,6 +171,16 @@ def kept_table_queried(table: str) -> StateError:
         f"a step queries table {table}, which this version does not have before the switch",
         code="CANNOT_REBUILD",
         hint=f"recompute that table too: add --table {table}",
+    )
+
+
+def trimmed_changelog(topic: str, reason: str) -> StateError:
+    """For a worker that would restore a table from a changelog that has lost its first records."""
+    return StateError(
+        reason,
+        code="INPUT_MISSING",
+        hint=f'restore a backup that has them; or add accept_missing_input=["{topic}"] to fl.App, to use'
+        " what is left; or, to recompute the table, stop the workers and run flowlog app reset",
     )
 
 

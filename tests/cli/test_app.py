@@ -161,6 +161,22 @@ def test_a_changed_fold_gives_the_right_numbers_after_a_reset(ran: Shop, ask: As
         assert module.sizes.local.get("1") == 1
 
 
+@pytest.mark.thorough
+def test_the_plan_and_doctor_name_a_stale_table_until_it_is_accepted(
+    ran: Shop, run: Run, ask: Ask
+) -> None:
+    ran.change("total + cost", "total + 2 * cost")
+    with ran.worker() as module:
+        ran.send("orders", 1)
+        wait_until(holds(module.spent, "ada", 410), what="folded by the new code")
+    assert "spent is stale" in ask("app", "plan", ran.file)
+    assert run("-b", ran.bootstrap, "app", "plan", ran.file, "--strict")[0] == 6
+    for app in ran.file, ran.name:
+        assert "spent is stale" in run("-b", ran.bootstrap, "doctor", app)[1]
+    ask("app", "accept", ran.name, "spent")
+    assert "stale" not in ask("app", "plan", ran.file, "--strict")
+
+
 def test_a_reset_says_where_it_begins_and_how_many_records_go(
     ran: Shop, run: Run, flowlog_broker: Broker
 ) -> None:

@@ -19,8 +19,11 @@ from flowlog.streams.activity.inactive_versions import InactiveVersion, read_ina
 from flowlog.streams.activity.reading import read_app
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
+from flowlog.streams.control.checks.stale_tables import stale_findings
+from flowlog.streams.control.logs.app_logs import read_stale_tables
 from flowlog.streams.control.planning.change_plan import advised_findings
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
+from flowlog.streams.refusals import rebuild_hint
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -94,6 +97,9 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
                 check = "connectors" if one.subject in names else "changes"
                 command = one.command.replace(" APP", f" {given}")
                 yield Finding(check, "warning", one.message, one.hint, command)
+    else:
+        for one in stale_findings(name, read_stale_tables(admin_of(cluster), name).items()):
+            yield Finding("changes", "warning", one.message, rebuild_hint(name, one.hint))
     yield from (check_connector(row, given) for row in connectors)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, Literal, NamedTuple
 
 from flowlog.base.text_values import plural
@@ -15,7 +16,7 @@ from flowlog.streams.losses import MEANINGS
 from ..catalog import is_internal
 from ..context import Context
 from ..sample import UNREADABLE_WHY, GroupSample, Sample
-from .apps import UnknownActivity, app_row, read_all
+from .apps import THREADS, UnknownActivity, app_row, read_all
 from .brokers import state_of
 from .groups import group_row
 
@@ -46,6 +47,7 @@ def home(context: Context) -> dict[str, Any]:
     activities = read_all(context, asked)
     findings = [*_of_cluster(sample.problems), *_of_groups(sample, apps)]
     findings += [found for one in activities for found in _of_workers(one, sample.at_ms)]
+    findings += _of_stale_tables(context, [x.summary.group_id for x in asked if not x.inactive])
     if late_s := context.sampler.late_s():
         detail = f"No answer for {late_s:.0f} s. What you see is from before."
         findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
@@ -157,6 +159,17 @@ def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Find
         elif group.has_members and seconds is not None and seconds >= BEHIND_S:
             text = f"{noun} {name} is {seconds / 60:,.0f} min behind"
             yield Finding("warning", text, waiting, page, name)
+
+
+def _of_stale_tables(context: Context, apps: Sequence[str]) -> Iterator[Finding]:
+    with ThreadPoolExecutor(THREADS, "flowlog-console") as pool:
+        found = list(pool.map(context.activities.stale_tables, apps))
+    for app, stale in zip(apps, found, strict=True):
+        for table, one in sorted(stale.items()):
+            detail = (
+                f"{one.reason.capitalize()}. flowlog app plan says how to recompute or accept it."
+            )
+            yield Finding("warning", f"The table {table} of {app} is stale", detail, "apps", app)
 
 
 def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:

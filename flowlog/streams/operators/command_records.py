@@ -98,5 +98,6 @@ def broken_events(
         f"{topic}-{partition} does not hold version {version} of key {key!r} at offset {offset}",
         code="EVENTS_BROKEN",
         hint="only the aggregate may write this topic, and none of its records may be deleted."
-        " If it has got more partitions, run flowlog app repartition with their number, and reset the app",
+        " If it has got more partitions, stop the workers, run flowlog app repartition with their number,"
+        " and reset the app",
     )

@@ -26,7 +26,8 @@ LOOK_AHEAD: Final = MANY_MESSAGES * 2 // 5
 """Few enough rows that fetching resumes."""
 _TOO_FAR: Final = (
     "%s has rows that are older than %d rows before them, so joins on this backlog have missed them."
-    " Reset the app, or write the topic in timestamp order"
+    " Write the topic in timestamp order. To join the earlier records again, stop the workers and"
+    " reset the app"
 )
 _OUT_OF_ORDER: Final = (
     "%s is folded into a joined table, and is not in timestamp order: joins on this backlog may have"

@@ -74,6 +74,18 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
         return "" if self.type is None else self.type.id
 
 
+class Staleness(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Why a store's rows may differ from those of a fresh run; see `control/checks/stale_tables`.
+
+    computed_by, progress: the code that computed the rows, and how far it had come. If that code is
+        back before the store has come any further, the store is right again.
+    """
+
+    reason: str
+    computed_by: StoreDefinition | None = None
+    progress: int = 0
+
+
 class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
     """One version of an app's code, on one set of topics.
 
@@ -82,12 +94,15 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
         tasks that write repartition topics.
     id: "STATE.ALL", a hash of what the stored state must fit and a hash of everything.
     inputs: by topic, the type that the app declares for its values.
+    stale: by store. It is no part of the id, and only the log's last entry counts. None in the
+        entries of releases up to 0.2.0.
     """
 
     stores: dict[str, StoreDefinition] = {}
     topics: dict[str, str] = {}
     id: str = ""
     inputs: dict[str, TypeForm] = {}
+    stale: dict[str, Staleness] | None = None
 
     def is_same_topic(self, topic: str, topic_id: str) -> bool | None:
         """Whether the topic had this id; None if either id is unknown."""

@@ -90,8 +90,8 @@ def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> No
             f"the state behind {min(by_crc32)} is partitioned by CRC-32 and {min(others)} by murmur2:"
             " most records would not match",
             code="PARTITIONERS_DIFFER",
-            hint=f'read {min(by_crc32)} through .repartition(name="...") in the new step; or reset'
-            " the app, which then partitions all state by murmur2",
+            hint=f'read {min(by_crc32)} through .repartition(name="...") in the new step; or stop'
+            " the workers and reset the app, which then partitions all state by murmur2",
             try_command=f"flowlog app reset {app}",
         )
 

@@ -135,7 +135,8 @@ def test_a_changed_table_is_rebuilt_with_the_steps_before_it(version):
 def test_other_windows_need_a_rebuild_before_a_worker_starts():
     plan = planned(shop(), shop(size=20))
     assert (plan.can_start, "keep their old size" in plan.costs[1]) == (False, True)
-    assert plan.hint.endswith("Under flowlog dev, reset the app instead")
+    assert plan.hint.startswith("undo the change")
+    assert "reset" not in plan.hint
 
 
 @pytest.mark.parametrize("version", [1, 2])

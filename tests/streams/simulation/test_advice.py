@@ -51,6 +51,47 @@ def test_windows_close_once_in_a_rebuild_after_a_repartitioning(shape):
             assert [one.value for one in t.read("sizes")][:4] == [1] * 4
 
 
+def filtered(version, *, limit=None, partitions=1, ts=None):
+    app = fl.App("shop", version=version)
+    rides = app.topic("in", key=str, value=int, partitions=partitions, ts=ts)
+    kept = rides if limit is None else rides.filter(lambda n: n < limit, name="small")
+    window = fl.tumbling("1s", retention="1d")
+    counts = kept.by(lambda n: "all", name="by").count(name="counts", window=window, emit="close")
+    counts.to(app.topic("out", value=int))
+    return app
+
+
+@pytest.mark.parametrize("partitions", [1, pytest.param(2, marks=thorough)])
+def test_a_rebuild_switches_although_a_new_filter_drops_the_latest_record(partitions):
+    with filtered(1, partitions=partitions).test() as t:
+        for n, time_ms in (1, 10_000), (2, 20_000), (3, 20_001), (99, 30_000):
+            t.send("in", n, key="a", timestamp=time_ms)
+        t.deploy(filtered(2, limit=50, partitions=partitions))
+        for time_ms in 30_001, 40_000:
+            t.send("in", 4, key="a", timestamp=time_ms)
+        assert [one.value for one in t.read("out")] == [1, 2, 1]
+
+
+def test_a_rebuild_without_the_filter_switches_after_a_newer_record_as_its_hint_says():
+    with filtered(1, limit=50).test() as t:
+        for n, time_ms in (1, 10_000), (99, 30_000):
+            t.send("in", n, key="a", timestamp=time_ms)
+        with pytest.raises(FlowlogError, match="different stream time") as caught:
+            t.deploy(filtered(2))
+        assert "rebuild again after a newer one" in caught.value.hint
+        t.send("in", 2, key="a", timestamp=30_001)
+        t.deploy(filtered(2))
+        t.send("in", 3, key="a", timestamp=40_000)
+        assert [one.value for one in t.read("out")] == [1, 2]
+
+
+def test_a_version_whose_ts_gives_earlier_times_does_not_take_the_live_time():
+    with filtered(1, ts=lambda n: n * 10_000).test() as t:
+        t.send("in", 5, key="a")
+        with pytest.raises(FlowlogError, match="different stream time"):
+            t.deploy(filtered(2, ts=lambda n: n * 1_000))
+
+
 def parsing(version=1, *, has_later=True, read=lambda text: int(text) + 0, by=False):
     app = fl.App("shop", version=version, on_error=fl.dlq())
     texts = app.topic("in", key=str, value=str)

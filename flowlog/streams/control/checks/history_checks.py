@@ -10,7 +10,7 @@ from flowlog.streams.control.resources.inventory import Inventory, filled_topics
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, TopicPart
-from flowlog.streams.refusals import sink_was_removed
+from flowlog.streams.refusals import RESET, sink_was_removed
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.backfill import backfills
 from flowlog.streams.topology.compile import in_order
@@ -37,8 +37,8 @@ def late_histories(topology: Topology, inventory: Inventory) -> Iterator[StateEr
                 yield StateError(
                     f"the history of {history} would be late: the time of {min(moved)} has moved on",
                     code="HISTORY_REFUSED",
-                    hint="reset the app. Or run the source without steps until it has ended, and then"
-                    " rebuild the app with them",
+                    hint="run the source without steps until it has ended, and then rebuild the app"
+                    f" with them. Or {RESET}",
                     try_command=f"flowlog app reset {topology.app}",
                 )
 

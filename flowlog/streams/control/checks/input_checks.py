@@ -9,7 +9,7 @@ from flowlog.streams.control.logs.connector_log import ConnectorLog, HistoryEnde
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import input_missing
+from flowlog.streams.refusals import RESET, input_missing
 from flowlog.streams.topology.backfill import is_backfilled, targets_of
 from flowlog.streams.topology.history import history_topics
 from flowlog.streams.topology.names import types_topic
@@ -86,16 +86,17 @@ def keyed_inputs(topology: Topology, off: Collection[Node] = ()) -> set[str]:
 def split_keys(topic: str, partition_count: int, *, has_state: bool) -> StateError:
     """The error for new state on the keys of an input that has grown."""
     command = f"flowlog app repartition APP {partition_count}"
-    remedy = (
-        f'read the topic through .repartition(name="..."); or reset the app, and then run {command}'
+    accept = f'If no key occurs again, add accept_grown_input=["{topic}"] to fl.App'
+    hint = (
+        f'read the topic through .repartition(name="..."). {accept}. Or {RESET}, and then run {command}'
         if has_state
-        else "repartition the app, which then brings each key's records together"
+        else f"repartition the app, which then brings each key's records together. {accept}"
     )
     return StateError(
         f"{topic} had fewer partitions when its first records were written, or its producers"
         " place keys in several ways: a key's records would go to different rows",
         code="INPUT_GROWN",
-        hint=f'{remedy}. If no key occurs again, add accept_grown_input=["{topic}"] to fl.App',
+        hint=hint,
         try_command="" if has_state else command,
     )
 

@@ -17,6 +17,7 @@ from flowlog.client.bounded import read_records
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
+from flowlog.streams.control.checks.start_checks import next_definition
 from flowlog.streams.control.logs.app_logs import record_definition
 from flowlog.streams.control.resources.changelog_reading import changelog_messages
 from flowlog.streams.control.resources.inventory import Inventory, filled_topics
@@ -24,7 +25,6 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.row_paths import has_walks
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -75,7 +75,7 @@ def recover_offsets(
     if not positions:
         return
     offsets = {part: position.offset for part, position in positions.items()}
-    definition = define(topology, inventory.topic_ids, inventory.definition)
+    definition = next_definition(topology, inventory, inventory.topic_ids)
     record_definition(admin, topology.app, definition, inventory.definitions)
     now_ms = admin.clock.now_ms()
     # The changelogs do not say how far a walk had come, so its task must not seem to have this code.

@@ -11,8 +11,10 @@ from dataclasses import replace
 from itertools import product
 from typing import Final
 
+from msgspec import structs
+
 from flowlog.streams.control.logs.resync import last_positions
-from flowlog.streams.control.resources.findings import ChangeFinding, needs_recompute
+from flowlog.streams.control.resources.findings import ChangeFinding, needs_recompute, turns_stale
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.control.resources.left_connectors import left_connector_warnings
 from flowlog.streams.errors import StateError, TopologyError
@@ -46,6 +48,15 @@ from flowlog.streams.topology.topology import (
 from flowlog.streams.topology.wiring import KEY_FIELD, KEY_FUNCTION
 
 from .history_checks import late_histories
+from .stale_tables import (
+    MISSED_RECORDS,
+    OTHER_CODE,
+    OTHER_TIMES,
+    cleared_tables,
+    stale_after_start,
+    stale_findings,
+    still_stale,
+)
 from .state_changes import event_problems, migrated_tables, removed_events, row_problems
 
 _BACKFILL: Final = "give it backfill=True before its first start"
@@ -58,10 +69,27 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
         return
     now = define(topology, inventory.topic_ids, inventory.definition)
     yield from _refusals(topology, inventory)
-    yield from _offset_warnings(topology, inventory)
-    yield from _code_warnings(topology, inventory, now)
+    yield from (warnings := _warnings(topology, inventory, now))
+    stale, named = (
+        still_stale(topology, inventory, now),
+        {x.subject for x in warnings if x.recomputes},
+    )
+    yield from stale_findings(inventory.app, (x for x in stale.items() if x[0] not in named))
     yield from removed_events(inventory.definition, now)
     yield from left_connector_warnings(inventory.left_connectors)
+
+
+def next_definition(
+    topology: Topology, inventory: Inventory, topic_ids: Mapping[str, str]
+) -> Definition:
+    """The entry of the definition log for a worker that has passed the checks."""
+    now = define(topology, topic_ids, inventory.definition)
+    stale = stale_after_start(topology, inventory, now, _warnings(topology, inventory, now))
+    return structs.replace(now, stale=stale)
+
+
+def _warnings(topology: Topology, inventory: Inventory, now: Definition) -> list[ChangeFinding]:
+    return [*_offset_warnings(topology, inventory), *_code_warnings(topology, inventory, now)]
 
 
 def _offset_warnings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
@@ -79,7 +107,7 @@ def _offset_warnings(topology: Topology, inventory: Inventory) -> Iterator[Chang
     for topic in resumed_topics(topology, inventory):
         for node in topology.sub_topology_of(topic).stores:
             message = f"the last version did not write {topic}, so {node.name} lacks the records of that time"
-            yield needs_recompute(node.name, message)
+            yield turns_stale(node.name, message, MISSED_RECORDS)
     for name, ahead_ms in sorted(_moved_ahead(topology, inventory).items()):
         message = f"{name} now shares its time with a topic that is {ahead_ms / 1000:.1f} s ahead: its unread records of that time will be late or expired"
         yield needs_recompute(name, message, cheaper="let the previous code catch up first")
@@ -94,14 +122,16 @@ def _code_warnings(
         yield ChangeFinding("", message, hint=rebuild_hint(topology.app))
     migrated = migrated_tables(topology, inventory.definition, now)
     changes = [one for one in compare(inventory.definition, now) if one.store not in migrated]
+    cleared = cleared_tables(topology, inventory, now)
+    changes = [x for x in changes if x.store not in cleared or x.kind not in ("code", "time")]
     changed = {one.store for one in changes if one.kind == "code"} - inventory.unaffected_groups
     yield from _late_outputs(topology, inventory, changes)
     for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
         message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
-        yield needs_recompute(name, message, cheaper="ignore this if every record keeps its time")
+        yield turns_stale(name, message, OTHER_TIMES, "ignore this if every record keeps its time")
     for name, topic in {one.store: one.detail for one in changes if one.kind == "key"}.items():
         message = f"the key= of source {topic} has changed: its topic and {name} have the earlier records under their old keys"
-        hint = "ignore this if every record keeps its key. Otherwise keep the old key= and add a table with by=, or start anew: give the source a new name, and reset the app"
+        hint = "ignore this if every record keeps its key. Otherwise keep the old key= and add a table with by=; or give the source a new name, stop the workers and reset the app"
         yield ChangeFinding(name, message, hint=hint)
     for _, node in topology.stores():
         if node.name in changed:
@@ -110,10 +140,10 @@ def _code_warnings(
                 if node.derived_from
                 else "its existing rows are those of the earlier code until it is recomputed"
             )
-            yield needs_recompute(node.name, f"{node.name} has changed: {effect}")
+            yield turns_stale(node.name, f"{node.name} has changed: {effect}", OTHER_CODE)
         elif _has_missed_records(topology, inventory, node):
             message = f"the app has run without {node.name}, which lacks the records of that time"
-            yield needs_recompute(node.name, message)
+            yield turns_stale(node.name, message, MISSED_RECORDS)
         elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
             old_python, _, old_code = old.code.partition(":")
             python, _, code = now.stores[node.name].code.partition(":")
@@ -126,7 +156,7 @@ def _code_warnings(
         message = (
             f"{node.name} is new, and lacks the records of {topic} that the app has already read"
         )
-        yield needs_recompute(node.name, message, cheaper=_BACKFILL if node.folds else "")
+        yield turns_stale(node.name, message, MISSED_RECORDS, _BACKFILL if node.folds else "")
     yield from _late_sinks(topology, inventory, migrated)
 
 
@@ -347,7 +377,8 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 yield StateError(
                     f"topic {name} was deleted, and with it {needed[name]}",
                     code="TOPIC_DELETED",
-                    hint="recompute the app's tables",
+                    hint="restore a backup that has the topic; or stop the workers and reset the app,"
+                    " which recomputes its tables and writes all results again",
                     try_command=f"flowlog app reset {topology.app}",
                 )
 
@@ -517,5 +548,5 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
             f" {min(unknown)} was computed with: it is unknown whether its state still fits",
             code="DEFINITION_LOST",
             hint="start the previous code once, which writes its definition again. If that code is"
-            f" gone, recompute all tables: flowlog app reset {app}",
+            f" gone, stop the workers and recompute all tables: flowlog app reset {app}",
         )

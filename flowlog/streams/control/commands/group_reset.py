@@ -16,6 +16,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.resources.inventory import read_commits
 from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import RESET
 from flowlog.streams.stored.positions import NOTHING_READ
 
 
@@ -52,7 +53,8 @@ def refuse_app(admin: Admin, group: str) -> None:
         raise FlowlogError(
             f"{group} is an app: its tables hold what it has read so far",
             code="GROUP_OF_APP",
-            hint="reset the app, which deletes them too; --force moves only the offsets",
+            hint="--force moves only the offsets, so the tables keep what they have counted. To"
+            f" recompute them too, {RESET}",
             try_command=f"flowlog app reset {group}",
         )
 

@@ -11,7 +11,7 @@ from flowlog.streams.dead_letters import Entry, ReplayLog
 from flowlog.streams.formats import EXTENDED_FORMAT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.definition import Definition, Staleness
 from flowlog.streams.topology.names import definition_topic, replay_topic
 
 from .control_log import ControlLog
@@ -85,8 +85,14 @@ def record_definition(
 
     `known`: the log as it was just read. Workers that start together may each append the same entry.
     """
-    if definition.id and not (known and known[-1].id == definition.id):
+    last = known[-1] if known else Definition()
+    if definition.id and (last.id, last.stale) != (definition.id, definition.stale):
         ControlLog(admin, definition_topic(app), Definition).append(definition)
+
+
+def read_stale_tables(admin: Admin, app: str) -> dict[str, Staleness]:
+    """As the last worker has logged them at its start."""
+    return next((one.stale or {} for one in read_definitions(admin, app)[-1:]), {})
 
 
 def mark_partly_built(admin: Admin, app: str) -> None:

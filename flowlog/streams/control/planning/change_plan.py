@@ -19,7 +19,7 @@ from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory, kind_of
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
-from flowlog.streams.refusals import rebuild_command, rebuild_hint
+from flowlog.streams.refusals import RESET, rebuild_command, rebuild_hint
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import name_and_version
@@ -77,7 +77,7 @@ def advised_findings(topology: Topology, inventory: Inventory) -> list[ChangeFin
     """What a worker of the inventory's version says at its start."""
     found = _findings(topology, inventory)
     route = _route(topology, inventory, found)
-    return [_advised(one, route, inventory.app) for one in found]
+    return _all_advised(topology, inventory, found, route)
 
 
 def problems(topology: Topology, inventory: Inventory) -> list[FlowlogError]:
@@ -120,7 +120,7 @@ def plan_change(
         found = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
         command = found[0].command if found and route.way == "rebuild" else route.command
     else:
-        found = [_advised(one, route, live.app) for one in found]
+        found = _all_advised(topology, live, found, route)
         urgent = [x for x in found if x.code and not x.recomputes] or [
             x for x in found if x.recomputes
         ]
@@ -199,6 +199,14 @@ def _as_version(live: Inventory, app: str) -> Inventory:
 
 
 def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) -> ChangeRoute:
+    """Tables that were stale already are recomputed too, unless only they stand in a rebuild's way."""
+    route, new = _route_for(topology, live, found), [x for x in found if not x.is_remembered]
+    if route.way == "reset" and len(new) < len(found) and any(one.recomputes for one in new):
+        return _route_for(topology, live, new)
+    return route
+
+
+def _route_for(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) -> ChangeRoute:
     """A rebuild of as few tables as possible; a reset only if the app cannot be rebuilt."""
     names = frozenset(node.name for _, node in topology.stores())
     tables = {one.subject for one in found if one.recomputes}
@@ -242,21 +250,28 @@ def _blocking_letter(
     return None
 
 
+def _all_advised(
+    topology: Topology, live: Inventory, found: Sequence[ChangeFinding], route: ChangeRoute
+) -> list[ChangeFinding]:
+    """A stale table that the route leaves as it is gets a route of its own."""
+    left = [one for one in found if one.is_remembered and one.subject in route.kept]
+    return [
+        _advised(one, _route_for(topology, live, [one]) if one in left else route, live.app)
+        for one in found
+    ]
+
+
 def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFinding:
     if not finding.recomputes:
         return finding
     hint = rebuild_hint(app, finding.hint)
     if route.way == "reset":
-        start = f"{finding.hint}. Or stop" if finding.hint else "stop"
-        hint = (
-            f"{start} the workers and reset the app. It cannot be rebuilt, because {route.obstacle}"
-        )
+        start = f"{finding.hint}. The" if finding.hint else "the"
+        hint = f"{start} app cannot be rebuilt, because {route.obstacle}. To recompute, {RESET}"
     elif route.restarts_first:
         hint += (
             ". First run this code with the live version=, until its migrations and backfills end"
         )
-    elif finding.code:
-        hint += ". Under flowlog dev, reset the app instead"
     return replace(finding, hint=hint, command=route.command)
 
 
@@ -266,7 +281,7 @@ def _raised_hint(route: ChangeRoute, found: Sequence[ChangeFinding]) -> str:
             "no change was found that needs a rebuild: with the live version=, a restart is enough"
         )
     if route.way == "reset":
-        return "go back to the live version=, stop the workers and reset the app"
+        return f"this change cannot be rebuilt: undo it, or go back to the live version=, {RESET}"
     return route.obstacle.hint if route.obstacle else "start the previous code if no worker runs"
 
 

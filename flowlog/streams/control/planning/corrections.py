@@ -10,6 +10,7 @@ from flowlog.streams.control.logs.resync import last_positions
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import RESET
 from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.definition import Definition, StoreDefinition, compare, define
@@ -95,8 +96,9 @@ def refuse_stale_windows(
                 f"the target of sink {sink.name} may have windows that are past the retention of"
                 f" {node.name}, and these would keep the values of the earlier code",
                 code="CANNOT_REBUILD",
-                hint="to correct them, raise the window's retention= in the new version, or reset"
-                " the app. Pass --accept-stale-rows if windows beyond the retention may stay as they are",
+                hint="to correct them, raise the window's retention= in the new version. Pass"
+                " --accept-stale-rows if windows beyond the retention may stay as they are. Or keep the"
+                f" version, {RESET}",
             )
 
 

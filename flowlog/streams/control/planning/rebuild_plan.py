@@ -14,7 +14,7 @@ from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.control.resources.letters import refuse_unsent_commands
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
-from flowlog.streams.refusals import unfinished_reset
+from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
 from flowlog.streams.topology.build_scope import kept_stores, steps_off
 from flowlog.streams.topology.compile import all_steps
@@ -41,9 +41,8 @@ from .corrections import correction_gaps
 from .rebuild_input import InputFacts, history_topics, input_gaps, refuse_gaps, refuse_split_keys
 
 WALL_CLOCK_HINT: Final = (
-    "rebuild only tables that do not depend on that step, with --table. Or keep the version and"
-    " reset the app, which writes all results again; if its timers send commands, give each an id=,"
-    " and reset with --own-topics reread"
+    "rebuild only tables that do not depend on that step, with --table. Or keep the version,"
+    f" {RESET} (if its timers send commands, give each an id=, and pass --own-topics reread)"
 )
 KEEP_MS: Final = 86_400_000
 DEFERRED_MAX: Final = 2_000
@@ -150,7 +149,7 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
             f"no worker of version {versions.live} of {app} is running",
             code="APP_NOT_RUNNING",
             hint="start one: it has to finish its in-flight work. Or recompute all tables"
-            f" without it, and write all results again: flowlog app reset {live}",
+            f" without it, and write all results again: keep the version, and run flowlog app reset {live}",
         )
     sources = set(topology.source_topics()) - topology.own_topics()
     shared, new = tuple(sorted(sources & followed)), tuple(sorted(sources - followed))
@@ -347,7 +346,7 @@ def _notes(
         if change.store in kept:
             yield f"{change.store} has changed, and keeps its rows: the change applies to new records"
         if change.kind == "time":
-            yield f"the ts= of {change.detail} has changed: the switch fails if {change.store} gets other times. Reset the app in that case"
+            yield f"the ts= of {change.detail} has changed: the switch fails if {change.store} gets other times. In that case undo the change, or keep the version, {RESET}"
     yield from correction_gaps(topology, facts.inventory, kept)
     if previous and previous.until_ms and previous.version != version:
         yield f"version {previous.version} is deleted first, so no rollback can go back to it"
@@ -374,7 +373,7 @@ def refuse(topology: Topology, kept: Collection[str] = ()) -> None:
             f"the topics that match {pattern.name} may change during a rebuild, and the two versions"
             " would then read different ones",
             code="CANNOT_REBUILD",
-            hint="list the topics in the new version; or keep the version and reset the app",
+            hint=f"list the topics in the new version; or keep the version, {RESET}",
         )
     sent = {t for node in all_steps(topology) for one in node.senders for t in sent_topics(one)}
     both = topology.own_inputs() | {one for one in history_topics(topology, kept) if one in sent}
@@ -403,7 +402,8 @@ def check_same_timing(topology: Topology, live: Definition) -> None:
                 f"the live version of {change.store} has {change.detail}: results around the switch would be"
                 " written twice or never",
                 code="CANNOT_REBUILD",
-                hint="keep the version and reset the app; or rename the step, if that is acceptable",
+                hint="undo the change; or rename the step, if results around the switch may be missing or"
+                f" repeated; or keep the version, {RESET}",
             )
 
 

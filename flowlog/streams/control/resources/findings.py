@@ -16,6 +16,8 @@ class ChangeFinding:
     code: of the error with which a worker refuses to start; "" if the worker only warns.
     hint, command: its own remedy.
     recomputes: recomputing the subject is a remedy. The planner adds how, after the cheaper `hint`.
+    stale_because: why the subject is stale once a worker has started; see `stale_tables`.
+    is_remembered: the subject was stale before this code.
     """
 
     subject: str
@@ -25,6 +27,8 @@ class ChangeFinding:
     command: str = ""
     recomputes: bool = False
     error_class: type[FlowlogError] = StateError
+    stale_because: str = ""
+    is_remembered: bool = False
 
     @classmethod
     def of(cls, error: FlowlogError, subject: str = "") -> ChangeFinding:
@@ -37,6 +41,11 @@ class ChangeFinding:
         return self.error_class(
             self.message, code=self.code, hint=self.hint, try_command=self.command
         )
+
+
+def turns_stale(store: str, message: str, reason: str, cheaper: str = "") -> ChangeFinding:
+    """A warning that lasts until the store is computed again, or the user accepts its rows."""
+    return ChangeFinding(store, message, hint=cheaper, recomputes=True, stale_because=reason)
 
 
 def needs_recompute(store: str, message: str, code: str = "", cheaper: str = "") -> ChangeFinding:

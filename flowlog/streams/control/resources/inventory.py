@@ -6,6 +6,7 @@ metadata, and other topics are recognized by name.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -23,7 +24,7 @@ from flowlog.streams.stored.positions import (
     decode_position,
     last_definition,
 )
-from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.definition import Definition, compare, define
 from flowlog.streams.topology.names import (
     CRON_SUFFIX,
     DEFINITION_SUFFIX,
@@ -63,6 +64,8 @@ class Inventory:
         which command has taken it.
     left_connectors: see `find_left_connectors`; needs the code.
     unaffected_groups: see `regrouped_rows`; needs the code.
+    changelog_ends: by store whose functions have changed or that is stale, the sum of its changelog's
+        end offsets; needs the code.
     """
 
     app: str
@@ -79,6 +82,7 @@ class Inventory:
     moving_to: int = 0
     left_connectors: Mapping[str, str] = field(default_factory=dict)
     unaffected_groups: frozenset[str] = frozenset()
+    changelog_ends: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def has_first_format(self) -> bool:
@@ -135,6 +139,11 @@ class Inventory:
     def definition(self) -> Definition:
         """What the stored state was made with, as far as that is known."""
         return self._last_definition[0]
+
+    @property
+    def last_logged(self) -> Definition:
+        """That of the last worker to start, which need not have committed."""
+        return self.definitions[-1] if self.definitions else Definition()
 
     @property
     def lost_definitions(self) -> Mapping[str, str]:
@@ -236,7 +245,20 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
     if topology is None or topology.app != app:
         return inventory
     unaffected = unaffected_groups(admin, topology, inventory.definition)
-    return replace(inventory, unaffected_groups=unaffected)
+    ends = _changelog_ends(admin, topology, inventory)
+    return replace(inventory, unaffected_groups=unaffected, changelog_ends=ends)
+
+
+def _changelog_ends(admin: Admin, topology: Topology, inventory: Inventory) -> dict[str, int]:
+    before = inventory.definition
+    names = {one.store for one in compare(before, define(topology, {}))} if before.stores else set()
+    names.update(inventory.last_logged.stale or ())
+    topics = {changelog_topic(inventory.app, name): name for name in names}
+    ends = Counter[str]()
+    if existing := topics.keys() & inventory.partition_counts.keys():
+        for part, end in admin.end_offsets(admin.partitions(existing)).items():
+            ends[topics[part.topic]] += end
+    return ends
 
 
 def version_inventory(admin: Admin, app: str) -> Inventory:

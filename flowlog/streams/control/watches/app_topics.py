@@ -18,7 +18,7 @@ from flowlog.streams.control.checks.history_checks import (
     unpassed_histories,
 )
 from flowlog.streams.control.checks.input_checks import input_problems, undeclared_histories
-from flowlog.streams.control.checks.start_checks import check_partition_counts
+from flowlog.streams.control.checks.start_checks import check_partition_counts, next_definition
 from flowlog.streams.control.checks.state_changes import is_migrating
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.commands.rebuild.new_failures import prepare_failure_topic
@@ -30,7 +30,7 @@ from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, Committed
 from flowlog.streams.refusals import replaced
-from flowlog.streams.topology.definition import Definition, define
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import failure_topic, name_and_version
 from flowlog.streams.topology.row_paths import migrations_id
 from flowlog.streams.topology.topology import Topology
@@ -84,7 +84,7 @@ class AppTopics:
         matched = {match.topic: match.topic_id for match in topology.matches if match is not None}
         names -= matched.keys()  # `MatchWatch` watches these.
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched
-        definition = define(topology, self.ids, inventory.definition)
+        definition = next_definition(topology, inventory, self.ids)
         record_definition(admin, topology.app, definition, inventory.definitions)
         self.definition, self.definition_id = definition, definition.id
         self.migrations_id = migrations_id(topology)

@@ -114,7 +114,8 @@ class CompactionWatch:
         log.error(
             "%s: compaction removed rows of %s after offset %d before the app read them, so joins may"
             " have found an older row, or none. Give the topic a min.compaction.lag.ms that covers the"
-            " age of its unread rows. To join all records with the newest rows: flowlog app reset %s%s",
+            " age of its unread rows. To join all records with the newest rows, stop the workers"
+            " and run flowlog app reset %s%s",
             self._app,
             part,
             offset - 1,

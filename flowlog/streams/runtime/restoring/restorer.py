@@ -15,7 +15,7 @@ from typing import Any, Final
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.ports import Admin, TopicPart, Transport, Work
-from flowlog.streams.refusals import input_missing
+from flowlog.streams.refusals import trimmed_changelog
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import (
     Restoring,
@@ -221,8 +221,7 @@ class _Running:
                 " lacks the rows that were last written before that"
             )
             if not item.accepts_gap:
-                remedy = "recompute the table with flowlog app reset"
-                raise input_missing(item.changelog.topic, reason, remedy)
+                raise trimmed_changelog(item.changelog.topic, reason)
             log.warning("%s", reason)
         self._at = max(item.store.position().changelog_offset, log_range.start, first_offset)
         self.start_offset = self._at

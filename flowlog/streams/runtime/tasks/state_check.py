@@ -18,6 +18,7 @@ from flowlog.client.topics import ids_differ, known_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
+    RESET,
     cannot_backfill,
     missed_erasure,
     offsets_moved,
@@ -338,7 +339,7 @@ class StateCheck:
             raise StateError(
                 f"topic {topic} was deleted and recreated, but its table still has the old rows",
                 code="TOPIC_REPLACED",
-                hint="recompute the app's tables",
+                hint=f"to drop those rows, {RESET}",
                 try_command=f"flowlog app reset {self._topology.app}{self._cluster_option}",
             )
 

@@ -11,6 +11,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import Step, Versions
 from flowlog.streams.topology.build_scope import steps_behind
+from flowlog.streams.topology.nodes import source_topics
 from flowlog.streams.topology.topology import Topology
 
 
@@ -115,21 +116,30 @@ def next_step(
 
 
 def lagging_topic(topology: Topology, now: ProgressPair, timed: Mapping[str, str]) -> str:
-    """A topic whose readers in the new version lack a time that a repartitioning gave the live ones.
+    """A topic whose readers in the new version lack a time that the live ones have, and may take it.
 
-    A split task goes on with its parent's stream time, which may be that of another task's record.
+    The new code may drop the latest record before a repartition topic. And a split task goes on with
+    its parent's stream time, which may be that of another task's record.
     Upstream topics come first: the windows that close there must not be late downstream.
     """
-    topics = now.disagreeing(timed) if topology.placement.number else []
+    topics = now.disagreeing(timed)
     for topic in sorted(topics, key=lambda x: -len(steps_behind(topology.sub_topology_of(x))))[:1]:
         times = {part.number: ms for part, ms in now.new.times.items() if part.topic == topic}
-        latest_ms = max(times.values(), default=-1)
-        if all(
-            ms <= now.live.times.get(Partition(timed[topic], n), ms) <= latest_ms
-            for n, ms in times.items()
+        live = {n: now.live.times.get(Partition(timed[topic], n), ms) for n, ms in times.items()}
+        is_split = topology.placement.number and max(live.values()) <= max(times.values())
+        if all(ms <= live[n] for n, ms in times.items()) and (
+            is_split or _has_same_input_times(topology, now, topic)
         ):
             return topic
     return ""
+
+
+def _has_same_input_times(topology: Topology, now: ProgressPair, topic: str) -> bool:
+    """Whether the inputs before a topic have come equally far in time, so that `ts=` is not the cause."""
+    timed = (node for node in topology.sub_topology_of(topic).stores if node.depends_on_time)
+    inputs = {topic, *(name for node in timed for name in source_topics(node))}
+    shared = [part for part in now.new.times if part.topic in inputs and part in now.live.times]
+    return all(now.new.times[part] == now.live.times[part] for part in shared)
 
 
 def timed_topics(topology: Topology, live: str) -> dict[str, str]:

@@ -39,7 +39,7 @@ from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.control.waiting import Pause, Report
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import switch_blocked
+from flowlog.streams.refusals import RESET, switch_blocked
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.stored.versions import PreviousVersion, Versions
 from flowlog.streams.topology.names import (
@@ -384,7 +384,6 @@ class Rebuild:
                 " that feeds state: it is unknown which of their results it has written",
                 code="CANNOT_REBUILD",
                 hint=WALL_CLOCK_HINT,
-                try_command=f"flowlog app reset {live}",
             )
         timed = timed_topics(self._topology, live)
         step = next_step(versions, before, now, timed)
@@ -401,6 +400,10 @@ class Rebuild:
             lagging = lagging_topic(self._topology, now, timed) if is_level else ""
             if lagging not in ("", versions.lagging):
                 self._log.propose(versions.then(lagging=lagging))
+                self._report(
+                    f"behind {lagging}, version {self.version} takes the later stream time of"
+                    f" version {versions.live}: the windows that have closed stay closed"
+                )
             elif waited_s > (AGREE_S if is_level else GIVE_UP_S):
                 if is_level:
                     self._note_disagreement(now.disagreeing(timed)[0], versions.live)
@@ -433,7 +436,7 @@ class Rebuild:
         )
 
     def _note_disagreement(self, topic: str, live: int) -> None:
-        """Count a stream time mismatch; it is permanent if a filter or a record's time changed."""
+        """Count a stream time mismatch; no task could take the live version's time."""
         self._disagreement_count += 1
         if self._disagreement_count == DISAGREEMENTS_MAX:
             raise StateError(
@@ -441,8 +444,9 @@ class Rebuild:
                 f" different stream time than version {live}: it is unknown which windows are"
                 " written already",
                 code="CANNOT_REBUILD",
-                hint="stop the old version, then recompute all tables and write all results again",
-                try_command=f"flowlog app reset {application_id(self.app, live)}",
+                hint="if the latest record reaches the windows in only one version, rebuild again"
+                " after a newer one that reaches them in both. If the new code gives records other"
+                f" times, undo that; or keep the version, {RESET}",
             )
 
     def _describe(self, versions: Versions) -> str:

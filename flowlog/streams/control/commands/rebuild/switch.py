@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 from uuid import uuid4
@@ -10,10 +10,11 @@ from uuid import uuid4
 from msgspec import structs
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.logs.app_logs import read_definitions
+from flowlog.streams.control.checks.stale_tables import stale_copies
+from flowlog.streams.control.logs.app_logs import read_definitions, record_definition
 from flowlog.streams.control.planning.corrections import plan_corrections
 from flowlog.streams.control.planning.rebuild_plan import RebuildOptions, RebuildPlan, check_kept
-from flowlog.streams.control.resources.inventory import version_inventory
+from flowlog.streams.control.resources.inventory import Inventory, version_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.versions import HeldCut, PreviousVersion, Versions
@@ -85,6 +86,16 @@ class VersionSwitch:
             tuple(self._pending.differences()),
         )
 
+    def _keep_staleness(self, live: Inventory, kept: Collection[str]) -> None:
+        """A copied store is stale if it was, or if the next version has other functions for it."""
+        known = read_definitions(self._admin, self._topology.app)
+        for last in known[-1:] if kept else ():
+            own = {name: one for name, one in (last.stale or {}).items() if name not in kept}
+            stale = own | stale_copies(live, last, kept)
+            record_definition(
+                self._admin, self._topology.app, structs.replace(last, stale=stale), known
+            )
+
     def entry(self, versions: Versions, live: VersionProgress) -> Versions:
         """The entry that makes the next version live.
 
@@ -111,6 +122,7 @@ class VersionSwitch:
         )
         check_kept(topology, old, versions.kept)  # The live version may have other code by now.
         self._kept.copy()
+        self._keep_staleness(old, versions.kept)
         topics, corrections = tuple(sorted(old.named_topics)), plan_corrections(topology, old)
         previous = PreviousVersion(
             versions.live,

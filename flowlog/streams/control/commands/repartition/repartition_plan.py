@@ -14,7 +14,7 @@ from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.partitioner import KeyPartitioner, partition_of
 from flowlog.streams.progress.routed_input import RECENT_KEYS
-from flowlog.streams.refusals import unfinished_reset
+from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.placement import Placement
@@ -144,8 +144,8 @@ def _placement(facts: RepartitionFacts, partitions: int) -> Placement:
             raise _refusal(
                 f"the rows of {sub_topology.stores[0].name} are partitioned neither by murmur2 nor by"
                 f" CRC-32: the producers of {', '.join(inputs)} use another partitioner, or several",
-                "reset the app, which recomputes its tables from the input, and repartition it"
-                " before you start its workers",
+                f"keep the number of partitions. Or {RESET}, and repartition it before you start"
+                " its workers",
             )
         elif partition_of not in fitting:
             by_crc32 += inputs

@@ -1,0 +1,134 @@
+"""Remembers the tables whose rows are not those that a fresh run of the code would give. It is pure.
+
+A start check sees a change only until the new code commits. So each entry of the definition log takes
+over the stale tables of the entry before it, and adds those of the change. A rebuild and a reset begin
+another log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from flowlog.streams.control.resources.findings import ChangeFinding
+from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.topology.definition import Definition, Staleness, StoreDefinition, compare
+from flowlog.streams.topology.names import changelog_topic, name_and_version
+from flowlog.streams.topology.nodes import FoldNode, StoreNode, source_topics
+from flowlog.streams.topology.topology import Topology
+
+OTHER_CODE: Final = "it has rows that earlier code computed"
+OTHER_TIMES: Final = "it has records at the times of an earlier ts="
+MISSED_RECORDS: Final = "it lacks records that the app read without it"
+COUNTED_HOPS: Final = "an earlier release counted each of its hopping windows several times"
+
+
+def logged_stale(inventory: Inventory) -> dict[str, Staleness]:
+    """Those of the log's last entry, unless their changelog has been deleted since."""
+    last = inventory.last_logged
+    return {
+        name: one
+        for name, one in (last.stale or {}).items()
+        if (topic := changelog_topic(inventory.app, name)) in inventory.partition_counts
+        and last.is_same_topic(topic, inventory.topic_ids.get(topic, "")) is not False
+    }
+
+
+def still_stale(topology: Topology, inventory: Inventory, now: Definition) -> dict[str, Staleness]:
+    """The tables that were stale before this code, and stay so."""
+    logged, last, found = logged_stale(inventory), inventory.last_logged, {}
+    for _, node in topology.stores():
+        if node.name in logged and not _is_undone(topology, inventory, node, now):
+            found[node.name] = logged[node.name]
+        elif (
+            last.stale is None
+            and node.name in last.stores
+            and isinstance(node, FoldNode)
+            and node.takes_windows
+            and _progress(topology, inventory, node) != 0
+        ):
+            found[node.name] = Staleness(COUNTED_HOPS)
+    return found
+
+
+def cleared_tables(topology: Topology, inventory: Inventory, now: Definition) -> set[str]:
+    """The tables whose functions need no warning, even if their last commits are those of other code.
+
+    The user has accepted this code, or it is back before the other code has processed a record.
+    """
+    logged, last = logged_stale(inventory), inventory.last_logged
+    return {
+        node.name
+        for _, node in (() if last.stale is None else topology.stores())
+        if (
+            _is_undone(topology, inventory, node, now)
+            if node.name in logged
+            else _has_same_functions(last.stores.get(node.name), now.stores[node.name])
+        )
+    }
+
+
+def stale_after_start(
+    topology: Topology, inventory: Inventory, now: Definition, found: Iterable[ChangeFinding]
+) -> dict[str, Staleness]:
+    """What a worker that starts with these warnings has to log."""
+    stale, nodes = still_stale(topology, inventory, now), {x.name: x for _, x in topology.stores()}
+    for one in (one for one in found if one.stale_because):
+        name, reason = one.subject, one.stale_because
+        if (progress := _progress(topology, inventory, nodes[name])) == 0:
+            continue
+        if reason == MISSED_RECORDS or progress is None:
+            stale[name] = Staleness(reason)
+        else:
+            stale.setdefault(
+                name, Staleness(reason, inventory.definition.stores.get(name), progress)
+            )
+    return stale
+
+
+def stale_copies(live: Inventory, now: Definition, kept: Collection[str]) -> dict[str, Staleness]:
+    """Those of the stores that a rebuild copies from the live version which are stale afterwards."""
+    changed = {one.store for one in compare(live.definition, now) if one.kind == "code"}
+    reasons = dict.fromkeys(changed, OTHER_CODE)
+    reasons |= {name: one.reason for name, one in logged_stale(live).items()}
+    return {name: Staleness(reason) for name, reason in reasons.items() if name in kept}
+
+
+def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator[ChangeFinding]:
+    """The planner adds how to recompute them."""
+    for name, one in sorted(stale):
+        accept = f"flowlog app accept {name_and_version(app)[0]} {name}"
+        yield ChangeFinding(
+            name,
+            f"{name} is stale: {one.reason}",
+            hint=f"if its rows may stay as they are, run {accept}",
+            recomputes=True,
+            is_remembered=True,
+        )
+
+
+def _is_undone(topology: Topology, inventory: Inventory, node: StoreNode, now: Definition) -> bool:
+    stale = (inventory.last_logged.stale or {})[node.name]
+    is_back = _has_same_functions(stale.computed_by, now.stores[node.name])
+    return is_back and stale.progress == _progress(topology, inventory, node)
+
+
+def _has_same_functions(old: StoreDefinition | None, new: StoreDefinition) -> bool:
+    if old is None:
+        return False
+    changes = compare(Definition({"": old}), Definition({"": new}))
+    return not any(one.kind in ("code", "time") for one in changes)
+
+
+def _progress(topology: Topology, inventory: Inventory, node: StoreNode) -> int | None:
+    """A number that grows with each record that reaches the store or is dropped on its way.
+
+    The changelog counts for timers, and for records that waited in a repartition topic. None if the
+    commits are lost.
+    """
+    if not inventory.positions:
+        return None
+    topics = source_topics(node)
+    topics += [topic for name in topics for topic in topology.topics_matching(name)]
+    offsets = (one.offset for (topic, _), one in inventory.positions.items() if topic in topics)
+    return sum(max(0, one) for one in offsets) + inventory.changelog_ends.get(node.name, 0)
