@@ -18,6 +18,11 @@ from flowlog.client.topics import NewTopic, create_topic, delete_records, descri
 from flowlog.console import decoding
 from flowlog.console.api import records as records_api
 from flowlog.console.context import Context
+from flowlog.streams.control.logs.app_logs import record_definition
+from flowlog.streams.stored.positions import TaskPosition, encode_position
+from flowlog.streams.topology.definition import Definition, Staleness
+from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.transports.direct.transport import admin_of
 from tests.console.api import events
 from tests.console.world import LARGE_NUMBER, ODD_NAME, commit, write
 
@@ -171,6 +176,18 @@ def test_records_that_were_deleted_unread_are_a_problem(api, cluster):
     assert (shown["lag"], shown["partitions"][0]["deleted_unread"]) == (0, 9)
     text = f"The group {group} has missed 9 records"
     api.get_when(lambda home: text in [one["text"] for one in home["problems"]], "home")
+
+
+def test_a_stale_table_is_a_problem(api, cluster, thirty):
+    app, admin = f"stale-{uuid4().hex}", admin_of(cluster)
+    entry = Definition(id="a.b", stale={"spent": Staleness("it has old rows")})
+    create_topic(cluster, NewTopic(definition_topic(app), 1))
+    record_definition(admin, app, entry, ())
+    part, position = Partition(thirty, 0), TaskPosition(commit_number=1, offset=10)
+    admin.set_offsets(app, {part: 10}, {part: encode_position(position)})
+    text = f"The table spent of {app} is stale"
+    api.get_when(lambda home: text in [one["text"] for one in home["problems"]], "home")
+    admin.delete_group(app)
 
 
 def test_a_group_has_its_lag_and_a_history_of_it(api, cluster, thirty):

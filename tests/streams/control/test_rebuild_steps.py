@@ -317,6 +317,24 @@ def test_a_task_takes_the_live_time_only_where_a_split_explains_it(live, placeme
     )
 
 
+@pytest.mark.parametrize("retimed", [(), ("in",)])
+def test_a_task_that_also_reads_a_repartition_topic_takes_the_live_time_unless_ts_differs(retimed):
+    """The live task has gone on without an idle writer, which the new one waits for."""
+    app = fl.App("app")
+    numbers = app.topic("in", key=str, value=int)
+    numbers.merge(numbers.by(str, name="by")).count(name="seen", window=fl.tumbling(10))
+    topology = app.topology()
+
+    def progress(time_ms):
+        times = {Partition(topic, 0): time_ms for topic in topology.sub_topology_of("in").topics}
+        return VersionProgress(times, times=times)
+
+    timed = {topic: topic for topic in topology.sub_topology_of("in").topics}
+    assert len(timed) == 2
+    found = lagging_topic(topology, ProgressPair(progress(9), progress(5)), timed, retimed)
+    assert (found in timed) is not bool(retimed)
+
+
 def test_a_copy_takes_only_new_rows_unless_compaction_may_have_removed_deletes():
     admin = Bench(**{NEW: 1})
     admin.write(OLD, b"a", b"b")

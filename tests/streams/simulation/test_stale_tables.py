@@ -113,7 +113,7 @@ def test_the_advised_command_accepts_the_rows_until_the_next_change():
 def test_a_reset_ends_it():
     with shop().test() as t:
         correct(t)
-        t._worker.close()
+        t._worker.crash()
         commands.reset(shop(right))(t._worker.admin)
         t._worker.start()
         t.send("in", 1, key="a")

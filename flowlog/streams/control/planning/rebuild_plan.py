@@ -101,6 +101,7 @@ class RebuildPlan:
     kept, deferred, missed: see `Versions`.
     reads: by topic, how many records it processes again, at most.
     repeated_calls: the steps that run again and that are async or use a resource.
+    retimed: the topics whose `ts=` has changed.
     """
 
     app: str
@@ -116,6 +117,7 @@ class RebuildPlan:
     reads: Mapping[str, int] = field(default_factory=dict)
     repeated_calls: tuple[str, ...] = ()
     missed: tuple[MissedRange, ...] = ()
+    retimed: frozenset[str] = frozenset()
 
 
 def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOptions) -> RebuildPlan:
@@ -172,6 +174,11 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
         {topic: facts.input.records_to_read(topic) for topic in history_topics(topology, kept)},
         repeated_calls(topology, kept),
         missed,
+        frozenset(
+            x.detail
+            for x in compare(inventory.definition, define(topology, {}))
+            if x.kind == "time"
+        ),
     )
 
 

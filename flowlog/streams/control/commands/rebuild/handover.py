@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from flowlog.client.offsets import Partition
@@ -115,12 +115,18 @@ def next_step(
     return None
 
 
-def lagging_topic(topology: Topology, now: ProgressPair, timed: Mapping[str, str]) -> str:
+def lagging_topic(
+    topology: Topology, now: ProgressPair, timed: Mapping[str, str], retimed: Collection[str] = ()
+) -> str:
     """A topic whose readers in the new version lack a time that the live ones have, and may take it.
 
-    The new code may drop the latest record before a repartition topic. And a split task goes on with
-    its parent's stream time, which may be that of another task's record.
+    The new code may drop the latest record before a repartition topic. A live task may have gone on
+    without a writer that was idle for a while. And a split task goes on with its parent's stream time,
+    which may be that of another task's record.
     Upstream topics come first: the windows that close there must not be late downstream.
+
+    Args:
+        retimed: see `RebuildPlan`.
     """
     topics = now.disagreeing(timed)
     for topic in sorted(topics, key=lambda x: -len(steps_behind(topology.sub_topology_of(x))))[:1]:
@@ -128,18 +134,31 @@ def lagging_topic(topology: Topology, now: ProgressPair, timed: Mapping[str, str
         live = {n: now.live.times.get(Partition(timed[topic], n), ms) for n, ms in times.items()}
         is_split = topology.placement.number and max(live.values()) <= max(times.values())
         if all(ms <= live[n] for n, ms in times.items()) and (
-            is_split or _has_same_input_times(topology, now, topic)
+            is_split or _has_same_input_times(topology, now, topic, retimed)
         ):
             return topic
     return ""
 
 
-def _has_same_input_times(topology: Topology, now: ProgressPair, topic: str) -> bool:
-    """Whether the inputs before a topic have come equally far in time, so that `ts=` is not the cause."""
+def _has_same_input_times(
+    topology: Topology, now: ProgressPair, topic: str, retimed: Collection[str]
+) -> bool:
+    """Whether both versions give the same times to the inputs before a topic's readers.
+
+    Only the time of a task without repartition topics shows that. For the others, the code must.
+    """
     timed = (node for node in topology.sub_topology_of(topic).stores if node.depends_on_time)
     inputs = {topic, *(name for node in timed for name in source_topics(node))}
-    shared = [part for part in now.new.times if part.topic in inputs and part in now.live.times]
-    return all(now.new.times[part] == now.live.times[part] for part in shared)
+    direct = {
+        name
+        for sub in topology.sub_topologies
+        if not any(one.is_repartition for one in sub.sources)
+        for name in inputs.intersection(sub.topics)
+    }
+    shared = [part for part in now.new.times if part.topic in direct and part in now.live.times]
+    return (inputs - direct).isdisjoint(retimed) and all(
+        now.new.times[part] == now.live.times[part] for part in shared
+    )
 
 
 def timed_topics(topology: Topology, live: str) -> dict[str, str]:

@@ -102,6 +102,7 @@ class Rebuild:
         self._name = uuid4().hex
         self._disagreement_count = self._wait_count = 0
         self._try_count = 0
+        self._retimed = frozenset[str]()
         self._next_try_s = 0.0
 
     def versions(self) -> Versions:
@@ -152,7 +153,7 @@ class Rebuild:
         """
         if self.options.checks_connectors:
             check_connectors(self._admin, self._topology)
-        stays = self.options.kind == "promote"
+        stays, self._retimed = self.options.kind == "promote", plan.retimed
         try:
             self._begin(plan)
             switch = VersionSwitch(self._admin, self._topology, plan, self.options)
@@ -397,7 +398,7 @@ class Rebuild:
             self._log.propose(versions.then(step=step))
         elif versions.step != "building":
             is_level = now.is_level(versions.number, versions.followed)
-            lagging = lagging_topic(self._topology, now, timed) if is_level else ""
+            lagging = lagging_topic(self._topology, now, timed, self._retimed) if is_level else ""
             if lagging not in ("", versions.lagging):
                 self._log.propose(versions.then(lagging=lagging))
                 self._report(
