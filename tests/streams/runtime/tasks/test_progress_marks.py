@@ -98,7 +98,8 @@ def test_an_idle_reader_waits_thirty_seconds_for_a_writer_with_a_backlog(
     task.progress.note_time(130.5, is_restoring=is_restoring)
     expected = (500, True) if is_at_end and not is_restoring else (5, False)
     assert (task.stream_time_ms, task.is_dirty) == expected
-    assert task.expects_records() != task.is_dirty
+    task.progress.note_idle()
+    assert task.expects_records() != expected[1]
 
 
 def test_the_shorter_of_two_branches_waits_for_the_hop_that_it_lacks() -> None:
