@@ -1,8 +1,8 @@
 """`python -m benchmarks.recompute`: how long `flowlog dev` takes from a save to the right results.
 
 The tutorial's app has read a file of sales. Saves of a comment, which only restart the worker, alternate
-with saves that change the fold. A restart ends when the worker has started, and a recompute when the tables
-and the SQLite sink are complete. The CPU time is that of all processes, and needs Linux.
+with saves that change the fold. A restart ends when the worker answers a query, and a recompute when the
+tables and the SQLite sink are complete. The CPU time is that of all processes, and needs Linux.
 """
 
 from __future__ import annotations
@@ -20,6 +20,9 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from statistics import median
+from urllib.request import urlopen
+
+from flowlog.base.ports import free_ports
 
 APP = """
 from dataclasses import dataclass
@@ -53,6 +56,7 @@ revenue.to(fl.io.sql("sqlite:///cafe.db", table="revenue", key="shop"))
 def sold(count: int, sale: Sale) -> int:
     return count + 1
 """
+HTTP = f"127.0.0.1:{free_ports(1)[0]}"
 START = datetime(2025, 3, 3, tzinfo=UTC)
 
 
@@ -89,6 +93,7 @@ def save(dev: subprocess.Popen[str], file: Path, code: str, until: str) -> tuple
         if line.startswith("error["):
             raise RuntimeError(line)
         if re.search(until, line):
+            urlopen(f"http://{HTTP}/v1/tables/sold?wait=30s").close()
             return time.monotonic() - started_s, cpu_s(dev.pid) - before_s
     raise RuntimeError("flowlog dev has ended")
 
@@ -98,7 +103,7 @@ def measure(folder: Path, count: int, rounds: int) -> dict[str, list[tuple[float
     file, found = folder / "cafe.py", dict[str, list[tuple[float, float]]](restart=[], recompute=[])
     file.write_text(APP.format(factor=1))
     command = [sys.executable, "-m", "flowlog", "dev", "cafe.py", "--port", "0"]
-    command += ["--http", "127.0.0.1:0"]
+    command += ["--http", HTTP]
     with subprocess.Popen(
         command, cwd=folder, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     ) as dev:

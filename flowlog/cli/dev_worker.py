@@ -8,6 +8,7 @@ import time
 from collections.abc import Collection
 from concurrent.futures import wait
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,8 +17,16 @@ from flowlog.base.text_values import plural
 from flowlog.cli.processes.dev_link import DevLink
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.commands.recompute.recompute import Decision, Recompute
-from flowlog.streams.control.commands.recompute.recompute_plan import RecomputePlan, listed
+from flowlog.streams.control.commands.recompute.recompute import (
+    Decision,
+    Recompute,
+    describe_target,
+)
+from flowlog.streams.control.commands.recompute.recompute_plan import (
+    RecomputePlan,
+    listed,
+    sinks_of,
+)
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
@@ -26,9 +35,10 @@ from . import options
 from .apps import load_app_with_login
 from .progress import progress
 
-POLL_S: Final = 0.2
+POLL_S: Final = 0.25
 REPORT_S: Final = 2.0
 """How often progress is a line, where there is no terminal for a bar."""
+_AFTER_FAILURE: Final = "Nothing was recomputed. To run this code on new records only, start flowlog dev with --keep-state"
 _IS_HELD: Final = re.compile(r"\block(ed)?\b|in use|temporarily unavailable", re.IGNORECASE)
 
 
@@ -45,8 +55,10 @@ def prepare_worker(link: DevLink, target: str, own: WorkerSettings) -> Any | Non
         if link.role == "follow" or _IS_HELD.search(str(error.__cause__)):
             link.request("busy")
         raise
-    if link.role != "follow":
-        admin, state_dir = admin_of(options.current().cluster()), Path(own.state_dir or "")
+    admin, state_dir = admin_of(options.current().cluster()), Path(own.state_dir or "")
+    if link.role == "follow":
+        _warm_up(app, admin)
+    else:
         recompute = Recompute(
             admin, app.topology(), record_dir=link.record_dir, state_dir=state_dir
         )
@@ -58,6 +70,14 @@ def prepare_worker(link: DevLink, target: str, own: WorkerSettings) -> Any | Non
         recompute.apply(decision)
     link.request("run")
     return app
+
+
+def _warm_up(app: Any, admin: Admin) -> None:
+    """While the trial runs, load the worker's modules and the drivers of its sinks."""
+    import_module("flowlog.running.workers")
+    for sink in sinks_of(app.topology()):
+        with suppress(FlowlogError):
+            describe_target(admin, sink, ())
 
 
 def _decide(link: DevLink, recompute: Recompute) -> Decision:
@@ -112,9 +132,6 @@ def _recompute(
     )
     for note in plan.notes:
         link.request("say", f"warning: {note}")
-
-
-_AFTER_FAILURE: Final = "Nothing was recomputed. To run this code on new records only, start flowlog dev with --keep-state"
 
 
 def summary(

@@ -207,7 +207,9 @@ def test_a_comment_recomputes_nothing(dev: Dev) -> None:
 # What a recompute leaves
 
 
-def test_a_corrected_fold_is_recomputed_unasked_and_its_topic_has_each_result_once(dev: Dev) -> None:
+def test_a_corrected_fold_is_recomputed_unasked_and_its_topic_has_each_result_once(
+    dev: Dev,
+) -> None:
     dev.start(SHOP)
     assert (dev.save(DOUBLED), dev.risks) == ("recompute", "")
     assert dev.decision.reason == "spent has changed"
@@ -236,7 +238,10 @@ def test_a_migration_is_run_instead(dev: Dev) -> None:
     dev.start(SHOP)
     code = SHOP.replace("total: int, cents: int) -> int", "total: str, cents: int) -> str")
     code = code.replace("total + cents", "total + str(cents)")
-    assert dev.save(code + "@spent.migrate\ndef _(old: int) -> str:\n    return f'{old}!'") == "restart"
+    assert (
+        dev.save(code + "@spent.migrate\ndef _(old: int) -> str:\n    return f'{old}!'")
+        == "restart"
+    )
     assert dev.rows() == {"ada": "101!", "bob": "10!"}
 
 
@@ -341,7 +346,9 @@ def test_it_asks_before_it_loses_or_repeats_something(dev: Dev, code: str, risk:
     assert dev.worker.cluster.topic_ids == topic_ids
 
 
-def test_an_aggregate_is_recomputed_from_its_events_and_keeps_what_they_have_caused(dev: Dev) -> None:
+def test_an_aggregate_is_recomputed_from_its_events_and_keeps_what_they_have_caused(
+    dev: Dev,
+) -> None:
     dev.start(BANK, sends=False)
     dev.driver.execute(dev.module.accounts, "ada", dev.module.Deposit(5))
     assert (dev.save(BANK.replace("balance + ", "balance + 2 * ")), dev.risks) == ("recompute", "")
@@ -364,7 +371,9 @@ def test_events_that_the_code_cannot_read_are_deleted_only_after_a_yes(dev: Dev)
 # Targets of sinks
 
 
-def test_a_local_table_is_emptied_unasked_and_dropped_only_if_its_columns_do_not_fit(dev: Dev) -> None:
+def test_a_local_table_is_emptied_unasked_and_dropped_only_if_its_columns_do_not_fit(
+    dev: Dev,
+) -> None:
     dev.start(SHOP + TO_SQL)
     dev.write_to_sink()
     sql("create index mine on spent (value)")
@@ -415,7 +424,9 @@ def test_rows_on_another_machine_need_a_yes(dev: Dev, monkeypatch: pytest.Monkey
         ("postgresql:///shop", "db.example", False),
     ],
 )
-def test_a_database_is_local_only_if_all_of_its_hosts_are(url, variable, is_local, monkeypatch) -> None:
+def test_a_database_is_local_only_if_all_of_its_hosts_are(
+    url, variable, is_local, monkeypatch
+) -> None:
     monkeypatch.setenv("PGHOST", variable)
     assert DatabaseUrl(url).is_local == is_local
 
@@ -426,7 +437,11 @@ def test_the_parquet_files_of_the_earlier_code_go_and_others_stay(dev: Dev) -> N
     dev.write_to_sink()
     Path("out/mine.parquet").touch()
     assert len(list(Path("out").glob("*.parquet"))) == 2
-    renamed = (SHOP + to_files).replace("spent", "paid").replace("int, cents: int) -> int", "float, cents: int) -> float")
+    renamed = (
+        (SHOP + to_files)
+        .replace("spent", "paid")
+        .replace("int, cents: int) -> int", "float, cents: int) -> float")
+    )
     assert (dev.save(renamed), dev.risks) == ("recompute", "")
     assert [one.name for one in Path("out").glob("*.parquet")] == ["mine.parquet"]
     dev.write_to_sink()

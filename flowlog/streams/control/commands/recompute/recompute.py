@@ -174,7 +174,7 @@ class Recompute:
         found |= {topic_label(one): one not in filled for one in new}
         for sink in (one for one in sinks_of(self._topology) if one.info.description not in known):
             try:
-                target = self._describe(sink)
+                target = describe_target(self._admin, sink, self._sink_ids)
             except FlowlogError:  # The worker waits for the target, or says what is wrong.
                 target = None
             found[sink.info.description] = target is not None and not target.has_other_rows
@@ -182,7 +182,11 @@ class Recompute:
 
     def _survey(self) -> RecomputeFacts:
         admin, topology = self._admin, self._topology
-        targets = {x.name: facts for x in sinks_of(topology) if (facts := self._describe(x))}
+        targets = {
+            x.name: facts
+            for x in sinks_of(topology)
+            if (facts := describe_target(admin, x, self._sink_ids))
+        }
         edit, reset = replace(self.edit, targets=targets), self._survey_reset()
         held = survey_input(admin, topology, resumes=False)
         more = {one.topic.name for one in topology.connectors} - held.policies.keys()
@@ -219,12 +223,6 @@ class Recompute:
         # The events go too, so they need not fit the code.
         return replace(facts, inventory=replace(facts.inventory, definitions=()))
 
-    def _describe(self, sink: DeclaredSink) -> TargetFacts | None:
-        if not isinstance(sink.sink, ClearableSink):
-            return None
-        with outside_errors(sink):
-            return sink.sink.describe_target(outside_run(self._admin, sink)[1], self._sink_ids)
-
     def _clear(self, sink: DeclaredSink) -> None:
         assert isinstance(sink.sink, ClearableSink), sink.name
         with outside_errors(sink):
@@ -237,3 +235,13 @@ class Recompute:
         store = AppLetters(self._admin, self._live, self._topology)
         letters = [one for one in store.read() if one.step in connectors and not one.is_settled]
         store.ask(letters, "dropped", READ_AGAIN)
+
+
+def describe_target(
+    admin: Admin, sink: DeclaredSink, own_ids: Collection[str]
+) -> TargetFacts | None:
+    """None if the sink cannot clear it. Raises ConnectorError if it is away."""
+    if not isinstance(sink.sink, ClearableSink):
+        return None
+    with outside_errors(sink):
+        return sink.sink.describe_target(outside_run(admin, sink)[1], own_ids)
