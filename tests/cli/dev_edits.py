@@ -59,7 +59,11 @@ EDITS: list[tuple[str, str, dict[str, str]]] = [
         {"(sales, window": '(sales.filter(lambda sale: sale.item != "tea"), window'},
     ),
     ("the records' times", "cafe.py", {'ts="at"': "ts=lambda sale: sale.at.replace(minute=0)"}),
-    ("a field's type", "cafe.py", {"price: Decimal": "price: float"}),
+    (
+        "a field's type",
+        "cafe.py",
+        {"price: Decimal": "price: str", "charged(sale.price)": "charged(int(sale.price[0]))"},
+    ),
     ("a sink's column", "cafe.py", {'table="revenue", key="shop"': 'table="revenue", key="item"'}),
     ("remove a window", "cafe.py", {', window=fl.hopping("1h", every="30m", grace="1m")': ""}),
 ]
