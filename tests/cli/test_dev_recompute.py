@@ -168,7 +168,7 @@ def test_keep_state_only_restarts_and_a_later_start_and_a_worker_get_the_right_r
     assert cafe.caught_up() == first
     assert cafe.dev.end(signal.SIGINT) == 0
 
-    cafe.start().wait_line("^revenue has changed" + RECOMPUTED)
+    cafe.start().wait_line("^revenue is stale.*" + RECOMPUTED)
     second = cafe.results()
     assert cafe.totals() == ["15.40", "12.60"]
     assert cafe.dev.end(signal.SIGINT) == 0

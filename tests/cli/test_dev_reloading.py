@@ -105,10 +105,11 @@ def test_a_save_ends_a_trial_but_waits_for_a_reset() -> None:
     candidate = dev.save()
     assert dev.running() == ["start", "save"]
     dev.request(candidate, "trial", "stop")
+    follower = dev.children[-1]
     dev.save()
     assert not candidate.is_stopped
     dev.request(candidate, "start")
-    assert (candidate.is_stopped, dev.worker, dev.running()) == (True, None, ["save"])
+    assert (candidate.is_stopped, dev.worker, dev.running()) == (True, follower, ["follow", "save"])
 
 
 @pytest.mark.parametrize(

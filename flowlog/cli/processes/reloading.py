@@ -97,7 +97,7 @@ class Reloader:
             self._follower = None
         elif child is self._follower:
             self._is_follower_waiting = True
-        elif child is self._session.worker and request.kind == "busy":
+        elif child is self._session.worker and request.kind == "busy" and self._is_watching:
             self._start_alone()
         elif child is self._session.worker:  # A follower whose import took longer than the reset.
             child.answer("yes")
@@ -151,18 +151,15 @@ class Reloader:
                 session.stop_worker()
                 self.load(self._role)
                 return
-            case "start" | "run" if self._has_later_save:
-                self._is_deleting = False
-                self.load("save")
-                return
             case "start" if self._follower is None:
                 self._start_alone()
-                return
             case "start":
                 self._start_follower()
             case "run":
                 session.worker, self._candidate, self._is_deleting = child, None, False
         child.answer(answer)
+        if self._has_later_save and not self._is_deleting:  # That code may fail, so this one runs.
+            self.load("save")
 
     def _start_follower(self) -> None:
         if self._follower is not None and self._is_follower_waiting:

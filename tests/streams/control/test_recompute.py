@@ -445,3 +445,11 @@ def test_the_parquet_files_of_the_earlier_code_go_and_others_stay(dev: Dev) -> N
     assert (dev.save(renamed), dev.risks) == ("recompute", "")
     assert [one.name for one in Path("out").glob("*.parquet")] == ["mine.parquet"]
     dev.write_to_sink()
+
+
+def test_a_higher_version_starts_afresh(dev: Dev) -> None:
+    dev.start(SHOP)
+    assert dev.save(DOUBLED.replace('"shop"', '"shop", version=2')) == "recompute"
+    assert dev.rows() == {"ada": 202, "bob": 20}
+    assert sorted(dev.values("totals")) == [b"20", b"202"]
+    assert "shop-spent-changelog" not in dev.worker.cluster.topics

@@ -277,7 +277,7 @@ def _repeats(
     facts: RecomputeFacts, topics: Collection[str | None], sinks: Sequence[DeclaredSink]
 ) -> Iterator[str]:
     topology = facts.edit.topology
-    if steps := calling_steps(topology, set(filter(skips_old_events, all_steps(topology)))):
+    if steps := calling_steps(topology, {x for x in all_steps(topology) if skips_old_events(x)}):
         yield f"make the calls of {listed(steps)} again, once in a trial and once for the results"
     for sink in sinks:
         yield f"write all results to {sink.info.description} again"
