@@ -56,20 +56,26 @@ def checking(action: str, *needs: Permission, tolerated: Collection[ErrorCode] =
 
     `action` completes "cannot ...". A permission for a topic without a name stands for the row's topic.
     """
+    return lambda response: raise_worst(_errors_in(response, "", action, needs, tolerated))
 
-    def errors_in(row: Any, topic: str) -> Iterator[ClientError]:
-        topic = getattr(row, "name", None) or getattr(row, "resource_name", topic)
-        if (code := getattr(row, "error_code", None)) and code not in tolerated:
-            named = [replace(n, name=n.name or topic) if n.kind == "topic" else n for n in needs]
-            number = getattr(row, "partition_index", None)
-            place = f" ({topic}-{number})" if topic and number is not None else ""
-            yield refusal(code, action + place, getattr(row, "error_message", None), needs=named)
-        for name in getattr(row, "__slots__", None) or getattr(row, "__dict__", ()):
-            if type(inner := getattr(row, name)) in (list, tuple):
-                for one in inner:
-                    yield from errors_in(one, topic)
 
-    return lambda response: raise_worst(errors_in(response, ""))
+def _errors_in(
+    row: Any,
+    topic: str,
+    action: str,
+    needs: Collection[Permission],
+    tolerated: Collection[ErrorCode],
+) -> Iterator[ClientError]:
+    topic = getattr(row, "name", None) or getattr(row, "resource_name", topic)
+    if (code := getattr(row, "error_code", None)) and code not in tolerated:
+        named = [replace(n, name=n.name or topic) if n.kind == "topic" else n for n in needs]
+        number = getattr(row, "partition_index", None)
+        place = f" ({topic}-{number})" if topic and number is not None else ""
+        yield refusal(code, action + place, getattr(row, "error_message", None), needs=named)
+    for name in getattr(row, "__slots__", None) or getattr(row, "__dict__", ()):
+        if type(inner := getattr(row, name)) in (list, tuple):
+            for one in inner:
+                yield from _errors_in(one, topic, action, needs, tolerated)
 
 
 def raise_worst(errors: Iterable[ClientError]) -> None:
