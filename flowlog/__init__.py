@@ -27,6 +27,7 @@ __all__ = [
     "Registry",
     "Reject",
     "Resource",
+    "RunSummary",
     "Serde",
     "State",
     "StateMap",
@@ -86,6 +87,7 @@ if TYPE_CHECKING:
     from flowlog.registry.client import Registry as Registry
     from flowlog.running.app import App as App
     from flowlog.running.client import Client as Client
+    from flowlog.running.summary import RunSummary as RunSummary
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
     from flowlog.streams.aggregates import count as count
@@ -162,6 +164,7 @@ _HOMES = {
     "Index": "streams.api.indexes",
     "Ranking": "streams.api.indexes",
     "HistoryEntry": "streams.queries.event_history",
+    "RunSummary": "running.summary",
     "Outcome": "streams.connection.commands",
     "OutcomeUnknown": "streams.errors",
     "Rec": "streams.records",

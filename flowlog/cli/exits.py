@@ -26,6 +26,7 @@ class ExitCode(IntEnum):
     AUTH = 4
     TIMED_OUT = 5
     UNHEALTHY = 6
+    INCOMPLETE = 7
     INTERRUPTED = 130
     BROKEN_PIPE = 141
 

@@ -31,6 +31,10 @@ SECTIONS: Final = {
         ),
     },
     "Run": {
+        "run": (
+            "flowlog.cli.run",
+            "Run APP (module:attr or file.py[:attr]) to the end of its input, and print a summary.",
+        ),
         "broker": ("flowlog.cli.broker", "Run a broker until SIGTERM or Ctrl-C."),
         "worker": (
             "flowlog.cli.worker",

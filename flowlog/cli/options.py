@@ -72,18 +72,26 @@ class Options:
 
         return load_config(self.config_file or None, self.profile)
 
+    def given_bootstrap(self) -> str | None:
+        """The brokers that the flags name."""
+        from flowlog.client.resolving import BOOTSTRAP_NAMES
+
+        shown, _ = split_secrets(self.properties)
+        is_inherited = self.bootstrap == os.environ.get("FLOWLOG_BOOTSTRAP")
+        given = [value for name, value in shown.items() if name in BOOTSTRAP_NAMES]
+        named = [one for one in ("" if is_inherited else self.bootstrap, *given) if one]
+        if len(set(named)) > 1:
+            log.warning("the flags name different brokers; using %s", named[-1], extra=RARELY)
+        return named[-1] if named else None
+
     def settings(self, *, serves_people: bool = False) -> Any:
         """How to reach the cluster that the options, the environment and the file name."""
         from flowlog.client.resolving import BOOTSTRAP_NAMES, resolve_settings
 
         shown, secrets = split_secrets(self.properties)
-        is_inherited = self.bootstrap == os.environ.get("FLOWLOG_BOOTSTRAP")
-        given = [shown.pop(name) for name in list(shown) if name in BOOTSTRAP_NAMES]
-        named = [one for one in ("" if is_inherited else self.bootstrap, *given) if one]
-        if len(set(named)) > 1:
-            log.warning("the flags name different brokers; using %s", named[-1], extra=RARELY)
+        shown = {name: value for name, value in shown.items() if name not in BOOTSTRAP_NAMES}
         settings = resolve_settings(
-            named[-1] if named else None,
+            self.given_bootstrap(),
             shown | secrets | self.secrets,
             timeout_s=self.timeout_s,
             file=self.config(),

@@ -95,6 +95,11 @@ def client_properties(settings: Mapping[str, Any] | None) -> dict[str, Any]:
     }
 
 
+def names_cluster(file: ConfigFile) -> bool:
+    """Whether the environment or the file gives the brokers' addresses."""
+    return "bootstrap" in _configured(file)
+
+
 def _configured(file: ConfigFile) -> dict[str, Any]:
     """The environment over the file. An empty value unsets a key."""
     values: dict[str, Any] = {}

@@ -14,7 +14,7 @@ import hashlib
 import os
 import time
 import zlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
@@ -95,7 +95,7 @@ class FolderReader:
 
     def __init__(self, reading: Reading, run: SourceRun) -> None:
         self._reading = reading
-        self._wait = run.wait
+        self._wait, self._is_once = run.wait, run.is_once
         self._warnings = ProblemWarnings(run.report_unreadable)
         self._positions = msgspec.convert(dict(run.positions), dict[str, Position])
         self._seen: dict[str, tuple[Stamp | None, float]] = {}
@@ -105,7 +105,7 @@ class FolderReader:
         self._has_ended = False
 
     def chunks(self) -> Chunks:
-        """Read new and changed files in the order of their names, for ever."""
+        """Read new and changed files in the order of their names, for ever unless the run `is_once`."""
         while True:
             problems: Problems = {}
             listed = self._reading.pattern.find(problems)
@@ -127,7 +127,12 @@ class FolderReader:
                     ):
                         yield from self._read_checked(file, name, stamp, moved)
             self._warnings.update(self._content_problems() | problems)
-            has_all = not (self._has_ended or problems) and self._has_read_all()
+            if self._is_once and all(
+                self._is_passed(name, problems, *found[name]) for name in found
+            ):
+                yield Chunk(positions=self._note_missing(missing))
+                return
+            has_all = not (self._has_ended or self._is_once or problems) and self._has_read_all()
             self._has_ended |= has_all
             yield Chunk(positions=self._note_missing(missing), ends_history=has_all)
             self._wait(_POLL_S)
@@ -168,6 +173,12 @@ class FolderReader:
             for name, stamp in stamps.items()
             if name in self._seen and self._seen[name][0] == stamp
         }
+
+    def _is_passed(self, name: str, problems: Problems, path: str, status: os.stat_result) -> bool:
+        """Whether a file, as it was listed, has been read or has turned out to be unreadable."""
+        stamp = Stamp.of(status)
+        is_unreadable = path in problems or self._cut_off.get(name) == stamp
+        return is_unreadable or not _is_unread(self._positions.get(name), stamp)
 
     def _has_read_all(self) -> bool:
         """Whether a file was read and none is left. It looks again: more may have come meanwhile."""
@@ -304,6 +315,23 @@ class FolderReader:
             and (first := self._names_by_digest.setdefault(position.digest, name)) != name
         ):
             log.warning("%s has the same rows as %s, so they are in the topic twice", name, first)
+
+
+def unread_files(pattern: FilePattern, positions: Mapping[str, Any]) -> list[str]:
+    """See `ListedSource`. Files that this process may not read are left out."""
+    known = msgspec.convert(dict(positions), dict[str, Position])
+    return [
+        name
+        for path, status in pattern.find({}).items()
+        if _is_unread(known.get(name := path_text(path)), Stamp.of(status))
+        and os.access(path, os.R_OK)
+    ]
+
+
+def _is_unread(known: Position | None, stamp: Stamp) -> bool:
+    if known is None:
+        return stamp.size > 0
+    return stamp.size > 0 and stamp not in (known.damaged, known.is_done and known.stamp)
 
 
 class _OpenFile:

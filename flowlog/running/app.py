@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from flowlog.streams.testing import TopologyTestDriver
 
     from .opening import Connecting
+    from .summary import RunSummary
     from .worker_processes import Workers
 
 
@@ -89,6 +91,39 @@ class App(DeclaredApp):
         given = WorkerSettings(state_dir, NO_HTTP if http is None else http, state_memory)
         worker = workers.new_worker(self, *workers.configure(bootstrap, settings, profile, given))
         workers.run_until_stopped(worker, stop)
+
+    @naming_platform()
+    def run_once(
+        self,
+        bootstrap: str | None = None,
+        *,
+        data_dir: str | os.PathLike[str] | None = None,
+        state_dir: str | None = None,
+        state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
+    ) -> RunSummary:
+        """Process the input to its end, write the results to the sinks, and return, as `flowlog run` does.
+
+        It starts a broker of its own, closes all windows at the end, and replaces what an earlier run has
+        written. With a data folder or a cluster, it processes what is new, and leaves windows open.
+        Late and failed records raise nothing: check `is_complete` of the summary.
+
+        Args:
+            bootstrap: a cluster. The environment or `flowlog.toml` may name one too.
+            data_dir: keep the topics and tables in this folder, and use no cluster.
+            state_dir, state_memory, settings, profile: as in `run`; `state_dir` only with a cluster.
+
+        Raises:
+            ConfigError: a source has no end, or there is nothing to read.
+            StateError: TARGET_NOT_EMPTY; a sink's target could get rows twice.
+            ProcessingError: a step raised and its policy is to stop.
+        """
+        from .once import run_once
+
+        folder = None if data_dir is None else os.fspath(data_dir)
+        given = WorkerSettings(state_dir, None, state_memory)
+        return run_once(self, bootstrap, settings, profile, given, folder)
 
     @naming_platform()
     def start(

@@ -10,11 +10,12 @@ from typing import Any
 
 from flowlog.base.logs import configure_logging
 from flowlog.base.own_process import stop_event
-from flowlog.client.resolving import resolve_settings, with_own_login
+from flowlog.client.resolving import names_cluster, resolve_settings, with_own_login
 from flowlog.client.settings import ClientSettings
-from flowlog.config.file import load_config
+from flowlog.config.file import ConfigFile, load_config
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.console.mount import MountedConsole, chosen_mode
+from flowlog.errors import ConfigError
 from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.serving.http_server import Pages
@@ -66,6 +67,15 @@ def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:
         configure_logging(logging.INFO, form="%(asctime)s %(levelname)s %(message)s")
     with stop_event() as stop:
         worker.run(stop)
+
+
+def uses_cluster(bootstrap: str | None, data_dir: str | None, file: ConfigFile) -> bool:
+    """Whether a single run uses a cluster, and not a broker of its own."""
+    if bootstrap and data_dir is not None:
+        raise ConfigError(
+            "a run has either a data folder or a cluster", hint="leave one of them out"
+        )
+    return data_dir is None and (bool(bootstrap) or names_cluster(file))
 
 
 def open_console(settings: ClientSettings, host: str, address: str) -> Pages | None:

@@ -37,6 +37,7 @@ from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runnable import check_part
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.memory.lockstep_commands import LockstepSwitch, repartition
+from flowlog.streams.runtime.steps.batch_ways import COLUMN_ROWS_MIN
 from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.history import history_topics
@@ -86,6 +87,7 @@ class TopologyTestDriver:
         self._schemas = MemoryRegistry()
         self._holds = False
         self._waits = False
+        self._sent_count = 0
 
     def __enter__(self) -> Self:
         self._stack.enter_context(self._app._registry.in_memory(self._schemas))
@@ -158,7 +160,7 @@ class TopologyTestDriver:
         if partition is None:
             partition = self._partition_for(name, key, value)
         row = key, value, at_ms, headers, None
-        self._last = name, row, self._worker.write(name, row, partition).partition()
+        self._last = name, row, self._write(name, row, partition)
         self._work()
 
     def execute(
@@ -199,7 +201,7 @@ class TopologyTestDriver:
         """Write the last record once more, as a producer without idempotence may."""
         if self._last is None:
             raise ConfigError("nothing was sent yet")
-        self._worker.write(*self._last)
+        self._write(*self._last)
         self._work()
 
     @contextmanager
@@ -214,14 +216,36 @@ class TopologyTestDriver:
 
     @contextmanager
     def backlog(self) -> Iterator[None]:
-        """Records sent inside wait for the end of the block, as for a worker that starts late."""
-        self._waits = True
+        """Records sent inside wait for the end of the block, as for a worker that starts late.
+
+        From 64 records on, the steps get them in batches, and as columns where a worker would.
+        """
+        self._waits, before = True, self._sent_count
         try:
             yield
         finally:
             self._waits = False
         self._worker.detect_backlogs()
-        self._work()
+        if self._sent_count - before >= COLUMN_ROWS_MIN:
+            self._worker.run_in_batches(commit=not self._holds)
+        else:
+            self._work()
+
+    def finish(self) -> None:
+        """End the input, as `flowlog run` does: all windows close, and all event-time timers fire.
+
+        Tables keep their rows, and the wall clock does not move. No record can be sent afterwards.
+
+        Raises:
+            ConfigError: the app has crashed, or the call is inside `backlog` or `one_commit`.
+        """
+        if self._waits or self._holds:
+            raise ConfigError("t.finish() is inside a block", hint="call it after the block")
+        self._run_worker()
+        if history_topics(self._worker.topology):
+            self.end_history()
+        self._worker.input_end.is_requested = True
+        self._worker.run()
 
     @overload
     def read(self, topic: Topic[K, V]) -> list[Record[K, V]]: ...
@@ -543,6 +567,13 @@ class TopologyTestDriver:
             if topic.name == name and topic.partitioner is not None:
                 return topic.choose_partition(key, value, len(self._worker.logs(name)))
         return BY_KEY
+
+    def _write(self, topic: str, row: OutRow, partition: int) -> int:
+        """Returns the record's partition."""
+        if self._worker.input_end.is_requested:
+            raise ConfigError("the input has ended", hint="send all records before t.finish()")
+        self._sent_count += 1
+        return self._worker.write(topic, row, partition).partition()
 
     def _end_offsets(self, topic: str) -> list[int]:
         return [log.end_offset for log in self._worker.logs(topic)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from typing import Final
@@ -26,7 +26,7 @@ from flowlog.streams.connectors.protocols import (
 )
 from flowlog.streams.durations import Duration
 
-from .commits import STATE_FOLDER
+from .commits import STATE_FOLDER, has_other_files
 
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
@@ -107,6 +107,16 @@ class _ParquetSink:
 
         with self._store() as store:
             yield ParquetWriter(store, run, self.columns)
+
+    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
+        with self._store() as store:
+            return has_other_files(store, own_ids)
+
+    def clear(self, run: SinkRun) -> bool:
+        from .writer import clear_folder
+
+        with self._store() as store:
+            return clear_folder(store, run)
 
     def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
         from .writer import diagnose_folder

@@ -90,6 +90,25 @@ def has_other_sinks(store: ObjectStore, sink_id: str) -> bool:
     return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
 
 
+def has_other_files(store: ObjectStore, sink_ids: Iterable[str]) -> bool:
+    """Whether the folder has Parquet files that none of these sinks has written."""
+    own = tuple(f"part-{_short_id(one)}-" for one in sink_ids)
+    return any(one.endswith(".parquet") and not one.startswith(own) for one in store.sizes(""))
+
+
+def delete_files(store: ObjectStore, sink_id: str) -> bool:
+    """Delete a sink's files and commits; False if it has none. After a crash, call it again."""
+    sink = _short_id(sink_id)
+    folders = [f"{STATE_FOLDER}/{sink}/{one}" for one in store.sizes(f"{STATE_FOLDER}/{sink}")]
+    paths = [*store.sizes("", f"part-{sink}-")]
+    paths += (f"{folder}/{name}" for folder in folders for name in store.sizes(folder))
+    for path in paths:
+        store.delete(path)
+    for folder in (*folders, f"{STATE_FOLDER}/{sink}"):
+        store.delete_empty_folder(folder)
+    return bool(paths)
+
+
 def _short_id(sink_id: str) -> str:
     return hashlib.sha256(sink_id.encode()).hexdigest()[:16]
 

@@ -23,7 +23,7 @@ from flowlog.streams.connectors.protocols import (
     SinkRun,
 )
 
-from .commits import STATE_FOLDER, PartitionCommits, has_other_sinks
+from .commits import STATE_FOLDER, PartitionCommits, delete_files, has_other_sinks
 
 log: Final = logging.getLogger("flowlog.io.parquet")
 
@@ -82,6 +82,14 @@ class ParquetWriter:
         table = table_of(self._columns, self._schema, rows, is_legacy=self._is_legacy)
         pq.write_table(table, file, compression="zstd")
         return bytes(file.getvalue())
+
+
+def clear_folder(store: ObjectStore, run: SinkRun) -> bool:
+    """See `ReplaceableSink.clear`. A folder without files may then get other columns."""
+    has_deleted = delete_files(store, run.id)
+    if has_deleted and not has_other_sinks(store, run.id):
+        store.delete(_COLUMNS_FILE)
+    return has_deleted
 
 
 def diagnose_folder(

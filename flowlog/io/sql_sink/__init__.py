@@ -7,7 +7,7 @@ rows that collide in a second unique index.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -119,6 +119,18 @@ class _SqlSink:
         from .writer import open_writer
 
         return open_writer(self.url, *self._target_and_dialect(run), run)
+
+    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
+        from .writer import open_unprepared
+
+        with open_unprepared(self.url, *self._target_and_dialect(run), run) as writer:
+            return writer.has_other_rows(own_ids)
+
+    def clear(self, run: SinkRun) -> bool:
+        from .writer import open_unprepared
+
+        with open_unprepared(self.url, *self._target_and_dialect(run), run) as writer:
+            return writer.clear()
 
     def diagnose(self, run: SinkRun) -> Iterable[Diagnosis]:
         from .inspecting import SqlInspection

@@ -51,10 +51,18 @@ def open_writer(
     url: DatabaseUrl, target: Target, dialect: Dialect, run: SinkRun
 ) -> Iterator[SqlWriter]:
     """Connect, create what is missing, and check what is there."""
-    with connected(url, dialect) as connection:
-        writer = SqlWriter(url, target, dialect, connection, run.id)
+    with open_unprepared(url, target, dialect, run) as writer:
         writer.prepare(may_be_gone=run.is_resync)
         yield writer
+
+
+@contextmanager
+def open_unprepared(
+    url: DatabaseUrl, target: Target, dialect: Dialect, run: SinkRun
+) -> Iterator[SqlWriter]:
+    """Only connect."""
+    with connected(url, dialect) as connection:
+        yield SqlWriter(url, target, dialect, connection, run.id)
 
 
 class SqlWriter:
@@ -148,6 +156,34 @@ class SqlWriter:
                     f"table {self._target.quoted} still has rows after a DELETE",
                     hint="does row security or a trigger keep them? Empty the table yourself",
                 )
+
+    def has_other_rows(self, own_ids: Collection[str]) -> bool:
+        """See `ReplaceableSink`. The table was empty when the first of these sinks wrote to it."""
+        with self._transaction():
+            if not (self._has_table() and self._has_rows()):
+                return False
+            sinks = (
+                self._offsets.sinks() if exists(self._connection, self._offsets.table) else set()
+            )
+            return not (sinks := sinks - {FORMAT_MARK}) or not sinks.issubset(own_ids)
+
+    def clear(self) -> bool:
+        """See `ReplaceableSink`."""
+        with self._transaction():
+            if not (exists(self._connection, self._offsets.table) and self._offsets.read()):
+                return False
+            has_table = self._has_table()
+        if has_table:
+            if referring := self.referring_tables():
+                raise ConnectorError(
+                    f"the rows of an earlier run cannot be deleted from {self._target.quoted}, because"
+                    f" foreign keys of {', '.join(referring)} refer to them",
+                    hint="write to another table",
+                )
+            self.start_over({})
+        with self._transaction():
+            self._offsets.delete()
+        return True
 
     def write(self, batch: SinkBatch) -> None:
         with self._transaction(has_rows=True):

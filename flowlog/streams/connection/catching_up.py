@@ -8,25 +8,27 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from functools import partial
 from typing import Final
 
-from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
+from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
+from flowlog.streams.connectors.protocols import ListedSource
 from flowlog.streams.control.checks.history_checks import open_histories, unpassed_histories
 from flowlog.streams.control.checks.state_changes import unfinished_walks
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.resources.connector_runs import own_positions, stored_positions
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import targets_of
-from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSource
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.history import history_topics
 from flowlog.streams.topology.names import name_and_version
@@ -41,19 +43,30 @@ PAUSE_S: Final = 0.01
 GAP_MAX: Final = 1_000
 VERSION_CHECK_S: Final = 2.0
 NAMED_MAX: Final = 3
+HISTORY_END_S: Final = 5.0
+"""A source ends its history just after its last file, unless it cannot read one, or more have come."""
 
 
 class CatchUp:
     """One wait; `run` blocks."""
 
     def __init__(
-        self, connection: KafkaConnection, queries: QueryService, timeout_s: float, *, sinks: bool
+        self,
+        connection: KafkaConnection,
+        queries: QueryService,
+        timeout_s: float,
+        *,
+        sinks: bool,
+        sources: bool = True,
     ) -> None:
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
         self._connection = connection
         self._topology = connection.topology
         self._sinks = [c for c in self._topology.connectors if sinks and c.kind == "sink"]
+        self._sources = [
+            one for one in self._topology.connectors if sources and isinstance(one, DeclaredSource)
+        ]
         self._queries = queries
         self._timeout_s = timeout_s
         self._view = admin_of(connection.cluster)
@@ -89,6 +102,8 @@ class CatchUp:
     def _catch_up(self) -> None:
         self._topology = as_placed(self._view, self._connection.topology)
         self._until(self._missing_topics)
+        for source in self._sources:
+            self._pass_files(source)
         self._until(self._walk)
         self._until(self._backfill)
         self._until(self._history)
@@ -113,6 +128,36 @@ class CatchUp:
             ends = self._view.end_offsets(self._partitions([sink.topic.name]))
             with closing(_Gaps(self._connection, ends)) as gaps:
                 self._until(partial(self._unwritten_rows, sink, ends, gaps))
+
+    def _pass_files(self, declared: DeclaredSource) -> None:
+        """Wait until a source has committed the files that are there now. Later ones do not count."""
+        if not isinstance(source := declared.source, ListedSource):
+            return
+
+        def unread() -> Sequence[str]:
+            return source.unread(own_positions(stored_positions(self._view, declared)))
+
+        try:
+            left = set(unread())
+        except ClientError as error:
+            if error.code != NOT_ALLOWED:  # A client may have fewer rights than the workers.
+                raise
+            return
+
+        def missing() -> str:
+            if left:
+                self.cancelled.wait(10 * PAUSE_S)
+                left.intersection_update(unread())
+            return f"source {declared.name} to read {min(left)}" if left else ""
+
+        had_files = bool(left)
+        self._until(missing)
+        if had_files and declared.is_history:
+            self._until(partial(self._open_history, declared, time.monotonic() + HISTORY_END_S))
+
+    def _open_history(self, source: DeclaredSource, until_s: float) -> str:
+        is_open = source.name in open_histories(self._view, self._topology)
+        return f"the history of {source.name}" if is_open and time.monotonic() < until_s else ""
 
     def _pass_ends(self, topics: Collection[str], passed: Offsets) -> set[str]:
         """Wait for commits up to the topics' ends, add those to `passed`, and return which grew."""

@@ -6,7 +6,7 @@ only for a `ConnectorError`, and for the exceptions of a faulty program, such as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import (
@@ -85,7 +85,7 @@ class SourceInfo:
         each, as `send` does.
     http_path: it takes the requests for this path of the worker's HTTP port; see `SourceRun.serve`.
     checks_senders: it authenticates those requests, so they do not need the port's token.
-    is_endless: it never returns or sets `Chunk.ends_history`, so `history=True` is refused.
+    is_endless: it never returns or sets `Chunk.ends_history`, so `history=True` and `flowlog run` are refused.
     """
 
     description: str
@@ -150,6 +150,7 @@ class SourceRun:
         this source, such as the WAL behind a replication slot. It sets a metric.
     report_unreadable: call it with the number of files or other items that the source has to leave
         unread for now. It sets a metric.
+    is_once: `flowlog run` reads it, so return at the end of what is there now.
     """
 
     app: str
@@ -161,6 +162,7 @@ class SourceRun:
     is_resync: bool = False
     report_held_bytes: Callable[[int], object] = lambda size: None
     report_unreadable: Callable[[int], object] = lambda count: None
+    is_once: bool = False
 
 
 @runtime_checkable
@@ -187,6 +189,15 @@ class CheckedSource(Protocol):
 
     def check_start(self, run: SourceRun) -> None:
         """Raise what `read` would raise at its start. Change nothing: the live version is reading."""
+        ...
+
+
+@runtime_checkable
+class ListedSource(Protocol):
+    """A source that can list its input without reading it, so that `App.caught_up` waits for it."""
+
+    def unread(self, positions: Mapping[str, Any]) -> Sequence[str]:
+        """The names of the files or other items that are there now, and that these positions lack."""
         ...
 
 
@@ -314,6 +325,19 @@ class Sink(Protocol):
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
         """Connect, and create what is missing. Several workers may do so at once."""
+        ...
+
+
+@runtime_checkable
+class ReplaceableSink(Protocol):
+    """A sink whose rows `flowlog run` can replace when it computes them all again."""
+
+    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
+        """Whether the target has rows that may not be from sinks with these ids. Change nothing."""
+        ...
+
+    def clear(self, run: SinkRun) -> bool:
+        """Delete the rows and then the offsets of `run.id`; False if it has none. No worker writes them."""
         ...
 
 

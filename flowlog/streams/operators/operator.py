@@ -95,6 +95,15 @@ class Operator:
         """The time at which all its open windows are closed; None if it has none."""
         return None
 
+    def closing_ms(self) -> int | None:
+        """At the end of the input, right after a commit: the time at which it has emitted all it holds."""
+        return self.held_until_ms()
+
+    @property
+    def closing_count(self) -> int:
+        """How often the end of the input moves it to `closing_ms`, at most."""
+        return 1
+
     def is_holding(self) -> bool:
         """Whether it holds results back until time advances."""
         return self.held_until_ms() is not None

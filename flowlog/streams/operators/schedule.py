@@ -37,7 +37,7 @@ class Schedule(Operator):
     ) -> None:
         """`end`: the store's keys from this one on are not the schedule's."""
         super().__init__(cache_entries)
-        self._store = store
+        self._store, self._end = store, end
         self.urgent: list[bytes] = []
         """The keys whose held updates are due at the next commit; see `RateLimit`."""
         self.writes = PendingWrites()
@@ -57,6 +57,11 @@ class Schedule(Operator):
         if not self._due_ms and self._spilled.first:
             self._take_spilled()
         return bool(self._due_ms)
+
+    def last_due_ms(self) -> int | None:
+        """When the last stored note is due; None if there is none."""
+        notes = self._store.scan(b"", self._end)
+        return max((_unpack(stored)[0] for _, stored in notes), default=None)
 
     def get(self, key: bytes) -> tuple[int, bytes] | None:
         """When a key's note is due, in ms, and the note; None if it has none."""

@@ -89,6 +89,14 @@ class StatefulStep(KeyedStates):
         if self._timers is not None:
             self.due = self._timers.among(self._among_timers, stream_time_ms)
 
+    def closing_ms(self) -> int | None:
+        return None if self._timers is None else self._timers.schedule.last_due_ms()
+
+    @property
+    def closing_count(self) -> int:
+        """A timer may set one of another name. One that repeats would never let the input end."""
+        return 0 if self._timers is None else len(self._timers.names)
+
     def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[list[Record]]:
         if self._wall_timers is not None:
             for record in self._wall_timers.until(until_ms, stream_time_ms):

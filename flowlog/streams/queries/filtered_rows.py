@@ -60,7 +60,7 @@ class _FilterReader:
             wanted = replace(wanted, limit=None, from_key=b"", to_key=None)
         self._snapshot, self._node, self._wanted = snapshot, node, wanted
         self._checks = [one for one in wanted.conditions.items() if one[0] in checked]
-        self._time_ms = snapshot.position().stream_time_ms
+        self._time_ms = snapshot.position().closing_ms
         self._has_spans = isinstance(node.window, SpanWindow)
         since_ms = min(wanted.since_ms, TIME_MAX_MS)
         until_ms = TIME_MAX_MS if wanted.until_ms is None else wanted.until_ms

@@ -220,7 +220,7 @@ def _find_indexed_rows(
     elif query.begin:
         end = query.begin if end is None else min(end, query.begin)
     window = window_of(node)
-    time_ms = -1 if window is None else store.position().stream_time_ms
+    time_ms = -1 if window is None else store.position().closing_ms
     for entry, at, stored in entries.scan(begin, end, is_descending=query.is_descending):
         row, is_wanted = stored_row(node, at, stored, time_ms, place=entry), True
         if window is not None:

@@ -212,7 +212,8 @@ class Committer:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
         if not task.pipeline.is_flushing:
             task.progress.note_commit(self._polls, started_s)
-        task.pipeline.set_releases_updates(self._links.guard.releases_updates)
+        releases = self._links.guard.releases_updates or task.shares.has_input_ended
+        task.pipeline.set_releases_updates(releases)
         while True:
             with self._steps.calling(task):
                 task.calls.owes_commit = not task.flush(joint)

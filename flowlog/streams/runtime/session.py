@@ -23,7 +23,7 @@ from flowlog.streams.runtime.calls.call_rate import share_of
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import Snapshots
 from flowlog.streams.runtime.jobs.barrier import Barriers
-from flowlog.streams.runtime.jobs.job import JobTools
+from flowlog.streams.runtime.jobs.job import InputEnd, JobTools
 from flowlog.streams.runtime.jobs.scheduler import JobTable, Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
@@ -74,6 +74,7 @@ class SessionOptions:
     connectors: Connectors | None = None
     warm_up_records: int = WARM_UP_RECORDS
     jobs: JobTable = field(default_factory=lambda: JOBS)
+    input_end: InputEnd = field(default_factory=InputEnd)
 
 
 class Session:
@@ -203,7 +204,7 @@ class Session:
 
         polls = Polls(links.input.seen_ends, clock.monotonic_s())
         intake = Intake(links, tasks, polls, options.memory)
-        steps = StepRunner(links, self.watchdog, runner)
+        steps = self.steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
             tasks.waits_to_settle, steps.pace = False, OneByOne()
         tools = JobTools(
@@ -213,6 +214,7 @@ class Session:
             steps=steps,
             open_store=options.open_store,
             barriers=Barriers(links),
+            input_end=options.input_end,
         )
         self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
         self.committer = Committer(links, tasks, intake, steps, polls)

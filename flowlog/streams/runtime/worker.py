@@ -123,6 +123,7 @@ class Worker(ServedWorker):
         self._options = SessionOptions(
             open_store, memory, commit_interval_ms, standbys, connectors=self.connectors
         )
+        self.counters, self.input_end = self._options.counters, self._options.input_end
         self._http_address, self._open_pages = http, open_pages
         self._server: HttpServer | None = None
         self._tables: RoutedTables | None = None
@@ -284,6 +285,11 @@ class Worker(ServedWorker):
         """A child that outlives the worker must not keep the port from the next one."""
         if self._server is not None:
             self._server.close_socket()
+
+    @property
+    def queries(self) -> RoutedTables | None:
+        """The way to the app's tables while a session runs."""
+        return self._tables
 
     def is_ready(self) -> bool:
         """Like `unready_reason`; it may also be called before the worker has started."""

@@ -22,6 +22,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     current_ms: by the wall clock, when the store last had all of its changelog.
     commit_number: of the last commit that this worker wrote to the store; see `TaskPosition`.
     cluster_id: a cluster restored from a backup has another, but the same topic ids. "" if not known.
+    end_ms: the later time at which the end of the input has closed its windows; -1 before that.
     """
 
     changelog_offset: int = 0
@@ -31,6 +32,12 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     current_ms: int = 0
     commit_number: int = 0
     cluster_id: str = ""
+    end_ms: int = -1
+
+    @property
+    def closing_ms(self) -> int:
+        """The time that says which windows are closed."""
+        return max(self.stream_time_ms, self.end_ms)
 
 
 class StoreReader(Protocol):

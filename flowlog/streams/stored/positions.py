@@ -96,6 +96,13 @@ class DueResults(msgspec.Struct, frozen=True, array_like=True):
     count: int
 
 
+class StepEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The time that a step has got at the end of the input, and how often it was moved; see `jobs.ending`."""
+
+    time_ms: int
+    count: int
+
+
 class ResyncStep(IntEnum):
     DELETING = 0
     WRITING = 1
@@ -158,6 +165,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
+    ends: by step; only in clusters that end with their test or their run.
     migrations: the `migrations_id` of the code that committed it.
     layouts: only if the app has a step that can use them.
     format: the one that it was read in. No task may start from format 1; see `control/startup/upgrade`.
@@ -195,6 +203,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
+    ends: dict[str, StepEnd] = msgspec.field(default_factory=dict, name="en")
     migrations: str = msgspec.field(default="", name="mg")
     layouts: LayoutUse = msgspec.field(default=LayoutUse.UNKNOWN, name="ly")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")

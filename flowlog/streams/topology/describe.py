@@ -116,14 +116,19 @@ def _collect(
             _collect(app, child, node.name, steps, sinks)
 
 
-def _step(node: Node, parent: str) -> dict[str, Any]:
+def side_topics(node: Node) -> list[str | None]:
+    """The topics that get a step's late records, and those of its `sent_topics`."""
     late = [] if node.late_topic is None else [node.late_topic.name]
-    sent = [topic for function in node.senders for topic in sent_topics(function)]
+    return [*late, *(topic for function in node.senders for topic in sent_topics(function))]
+
+
+def _step(node: Node, parent: str) -> dict[str, Any]:
+    sent = side_topics(node)
     return {
         "name": node.name,
         "kind": node.kind,
         "inputs": [parent, *(table.name for table in node.tables_read if table.name != parent)],
-        "writes": list(dict.fromkeys([*late, *filter(None, sent)])),
+        "writes": list(dict.fromkeys(filter(None, sent))),
         "may_write_more": None in sent,
         "store": node.name if isinstance(node, StoreNode) else None,
     }

@@ -52,7 +52,7 @@ def find_windows(
         from_key, to_key: only keys in between; `to_key` is exclusive, None: to the last.
         begin: the store key to resume from.
     """
-    time_ms = store.position().stream_time_ms
+    time_ms = store.position().closing_ms
     if isinstance(window, SpanWindow):
         begin = max(begin, pack_start(max(0, since_ms)))
         for at, stored in store.scan(begin, WINDOWS_END):

@@ -27,6 +27,7 @@ from tests.streams.simulation import commands
 
 START_MS = 1_767_225_600_000
 PART_MS = 16 * HOUR
+END_MS = START_MS + 3 * PART_MS
 EXTRA_RECORDS = 5
 BRIEFLY_S = 0.25
 """Long enough for the workers to process what they have. No task needs to go idle: see `BEATS`."""
@@ -114,6 +115,41 @@ class Scenario(ExitStack):
 
     def run(self, *, without_erased=False):
         """The results, by name. `without_erased`: leave out the input that an erasure takes back."""
+        results = self.run_input(without_erased=without_erased)
+        for days in 100, 101:
+            self.beat(END_MS + days * 24 * HOUR)
+        self.check_stores(is_over=True)
+        if self.is_backlog and self.case.folds_columns and codec is not None:
+            assert self.column_batches
+        return results | dict(self.outputs())
+
+    def end_input(self, *, dies):
+        """As `flowlog run` does. `dies`: the worker is killed at some commits that get further."""
+        simulation, seen = self.simulation, set()
+
+        def dies_at(point):
+            tasks = (x for one in simulation.sessions() for x in one.tasks.running.values())
+            fields = (x.shares.position_fields() for x in tasks if x.shares.has_input_ended)
+            progress = repr([(one.get("ends"), one.get("due")) for one in fields])
+            if point != "committed" or progress == "[]" or progress in seen:
+                return False
+            seen.add(progress)
+            return len(seen) % 2 == 1 and len(seen) < 12
+
+        simulation.dies_at = lambda point: dies and dies_at(point)
+        for _ in range(2_000):
+            simulation.start_workers(1)
+            ends = [slot.worker.input_end for slot in simulation._slots if slot.worker]
+            if any(one.is_reached for one in ends):
+                simulation.dies_at = lambda point: False
+                return
+            for one in ends:
+                one.is_requested = True
+            simulation.run_for(0.1)
+        raise AssertionError("the input has not ended")
+
+    def run_input(self, *, without_erased=False):
+        """The tables' rows after the last record."""
         first, second, third = make_input(self.case, self.seed, self._topics)
         if without_erased:
             first, second = ([x for x in part if x[2] != ERASED] for part in (first, second))
@@ -134,16 +170,10 @@ class Scenario(ExitStack):
             self.disturbance(self)
         self.settle()
         self.check_stores()
-        self.send(third, end_ms := START_MS + 3 * PART_MS)
-        self.beat(end_ms)
+        self.send(third, END_MS)
+        self.beat(END_MS)
         self.check_stores()
-        results = {f"table {name}": rows for name, rows in self.tables()}
-        for days in 100, 101:
-            self.beat(end_ms + days * 24 * HOUR)
-        self.check_stores(is_over=True)
-        if self.is_backlog and self.case.folds_columns and codec is not None:
-            assert self.column_batches
-        return results | dict(self.outputs())
+        return {f"table {name}": rows for name, rows in self.tables()}
 
     def send(self, records, now_ms, *, is_first=False):
         if self.is_backlog and (is_first or not self.case.takes_bursts):
@@ -206,8 +236,11 @@ class Scenario(ExitStack):
                 rows = (row for row in one.local.scan() if "beat" not in str(row[0]))
                 yield name, sorted(map(repr, rows))
 
-    def outputs(self):
-        """Of a table, each key's last value. Of a stream or of final results, all records."""
+    def outputs(self, *, until_ms=None):
+        """Of a table, each key's last value. Of a stream or of final results, all records.
+
+        `until_ms`: only earlier records, and the latter with their times.
+        """
         for name, one in self.kit.results.items():
             node, marks = one._as_node(), self.marks.get(name)
             is_table = isinstance(one, fl.Table | fl.WindowedTable)
@@ -217,11 +250,12 @@ class Scenario(ExitStack):
                 is_earlier = marks is not None and record.offset() < marks[record.partition()]
                 if is_earlier and value and self.disturbance is migration:
                     value = value.replace(b'"numbers"', b'"seen"')
-                if not key.startswith(b"beat"):
+                time_ms = record.timestamp()[1]
+                if not key.startswith(b"beat") and (until_ms is None or time_ms < until_ms):
                     latest[key] = value
                     is_erased = self.disturbance is erasure and key.startswith(ERASED.encode())
                     if not (is_earlier and is_erased):
-                        every.append((key, value or b""))
+                        every.append((key, value or b"", *([time_ms] if until_ms else [])))
             if is_table:
                 yield f"last of {name}", {key: value for key, value in latest.items() if value}
             if not is_table or (node.window and node.emit.when in (When.CLOSE, When.CHANGE)):

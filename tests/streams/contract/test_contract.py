@@ -16,9 +16,10 @@ from flowlog.streams.operators.operator import Operator
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
-from tests.streams.contract.cases import CASES, Kit
+from tests.streams.contract.cases import CASES, HOUR, Kit
 from tests.streams.contract.scenario import (
     DISTURBANCES,
+    END_MS,
     Scenario,
     crash,
     erasure,
@@ -82,6 +83,54 @@ def test_results_equal_those_of_an_undisturbed_run(case, disturbance, arrival, s
             assert set(results[name]) == set(wanted), name
         else:
             assert results[name] == wanted, name
+
+
+BEFORE_CLOSING_MS = END_MS + 50 * 24 * HOUR
+"""Later results are those of the closing records themselves."""
+WITH_TTL = {"folds": "last of expiring", "folds_by": "last of expiring"}
+"""A closing record far ahead ends a `ttl`, and the end of the input does not."""
+ENDED_BY_DEFAULT = "session_by", "stream_joins", "steps_with_state_by", "held_updates"
+
+
+@cache
+def closed_by_a_record(case, seed):
+    with Scenario(case, seed) as scenario:
+        scenario.run()
+        return dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
+
+
+def endings():
+    for case, dies, seed in product(CASES.values(), (False, True), SEEDS):
+        marks = () if case.name in ENDED_BY_DEFAULT and dies else pytest.mark.thorough
+        name = f"{case.name}-{'killed' if dies else 'calm'}-{seed}"
+        if not dies or case.name in ENDED_BY_DEFAULT or case.name.startswith(("panes", "tumbling")):
+            yield pytest.param(case, dies, seed, id=name, marks=marks)
+
+
+@pytest.mark.parametrize(("case", "dies", "seed"), list(endings()))
+def test_the_end_of_the_input_equals_a_closing_record_and_keeps_the_rows(case, dies, seed):
+    expected = dict(closed_by_a_record(case, seed))
+    with Scenario(case, seed, disturbance=tiny_cache if dies else None) as scenario:
+        tables = scenario.run_input()
+        before = dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
+        scenario.end_input(dies=dies)
+        scenario.settle()
+        scenario.check_stores()
+        assert bool(scenario.simulation.fault_counts["dies"]) == dies
+        for name, rows in scenario.tables():
+            assert list(map(without_closed, rows)) == list(
+                map(without_closed, tables[f"table {name}"])
+            )
+            assert not any("closed=False" in row for row in rows), name
+        results = dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
+    if name := WITH_TTL.get(case.name):
+        assert expected[name] != before[name]
+        expected[name] = before[name]
+    assert results == expected
+
+
+def without_closed(row):
+    return row.replace("closed=False", "closed=True")
 
 
 def subclasses(base):

@@ -59,6 +59,7 @@ class Connectors:
         self._loops = [_ConnectorLoop(one) for one in declared]
         self._stop = threading.Event()
         self._transport: Transport | None = None
+        self._is_flushing = False
         self._running: dict[str, Background] = {}
         self.endpoints = [one.endpoint for one in self._loops if one.endpoint.path]
         """What the worker's HTTP port has to serve."""
@@ -82,7 +83,16 @@ class Connectors:
     def set_hurry(self, *, is_handing_over: bool) -> None:
         """See `Turn.hurry`."""
         for loop in self._loops:
-            (loop.hurry.set if is_handing_over else loop.hurry.clear)()
+            (loop.hurry.set if is_handing_over or self._is_flushing else loop.hurry.clear)()
+
+    def end_sources(self) -> None:
+        """Before they start: have the sources read only what is there now."""
+        for loop in self._loops:
+            loop.is_once = True
+
+    def flush_sinks(self) -> None:
+        """From now on the sinks wait for no full batch. Any thread may call it."""
+        self._is_flushing = True
 
     def statuses(self) -> list[ConnectorStatus]:
         """Copies; for any thread."""
@@ -112,6 +122,7 @@ class _ConnectorLoop:
         info = connector.info if isinstance(connector, DeclaredSource) else None
         self.endpoint = Endpoint(info, connector.topic.name)
         self.hurry = threading.Event()
+        self.is_once = False
         self._connector = connector
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
         self._first_failure = 0.0, -1
@@ -143,7 +154,7 @@ class _ConnectorLoop:
                     if seat is None and (terms := self._terms(admin, client_id)):
                         seat = Seat(transport.open_input(terms, stop))
                     turn = Turn(transport, admin, seat, stop)
-                    turn.hurry = self.hurry
+                    turn.hurry, turn.is_once = self.hurry, self.is_once
                     yield from self._take_turn(turn)
                 except Exception as error:
                     self._note_error(error, transport.clock.monotonic_s())

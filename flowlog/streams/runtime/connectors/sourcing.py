@@ -148,6 +148,7 @@ class _SourceWriter:
             is_resync=self._resync.is_running,
             report_held_bytes=partial(setattr, self._status, "held_bytes"),
             report_unreadable=partial(setattr, self._status, "unreadable"),
+            is_once=turn.is_once,
         )
         types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:
@@ -169,7 +170,11 @@ class _SourceWriter:
                     self._commit()
                     yield from self._resync.finish()
                 yield from turn.pause(0)
-                if turn.is_over or self._resync.is_requested():
+                if (
+                    turn.is_over
+                    or self._resync.is_requested()
+                    or (turn.is_once and chunk.ends_history)
+                ):
                     break
             else:
                 if not turn.is_over:  # Otherwise it may have returned because it has to stop.

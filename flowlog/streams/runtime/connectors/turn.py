@@ -45,7 +45,9 @@ class Turn:
         self.seat = seat
         self.stop = stop
         self.hurry = threading.Event()
-        """Set while the version hands over: a sink then writes its batches at once."""
+        """Set while the version hands over, or at the end of a run: a sink then writes its batches at once."""
+        self.is_once = False
+        """See `SourceRun.is_once`."""
         self._rebalance_count = seat.rebalance_count if seat else 0
 
     @property

@@ -45,6 +45,15 @@ class Need(Enum):
     """The step reads the stores, so the task is committed right before it and right after it."""
 
 
+@dataclass(slots=True)
+class InputEnd:
+    """How a worker's owner asks for `jobs.ending`, from any thread. It outlasts the sessions."""
+
+    is_requested: bool = False
+    is_reached: bool = False
+    """Whether all steps have closed, and all that followed from it is committed."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobTools:
     """What the jobs of one session work with."""
@@ -55,6 +64,7 @@ class JobTools:
     steps: StepRunner
     open_store: OpenStore
     barriers: Barriers
+    input_end: InputEnd
 
 
 class Job(ABC, Generic[S]):

@@ -6,6 +6,7 @@ from typing import Final
 
 from .backfill import BackfillJob
 from .due_results import DueResultsJob
+from .ending import EndJob
 from .erasure import ErasureJob
 from .history import HistoryJob
 from .index import IndexJob
@@ -25,6 +26,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
+    EndJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
 }
 """A change of layouts, due results, a migration and an erasure go through stored rows once, so no other job may
 change or emit rows meanwhile.

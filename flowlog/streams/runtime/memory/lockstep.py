@@ -20,14 +20,16 @@ from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import problems
 from flowlog.streams.control.resources.inventory import take_inventory
-from flowlog.streams.errors import StateError
+from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.local import LocalTables, QueryService
+from flowlog.streams.runtime.jobs.job import InputEnd
 from flowlog.streams.runtime.lockstep_loop import LockstepLoop
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.session import Session, SessionOptions
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
+from flowlog.streams.runtime.tasks.pace import FullBatches
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
@@ -102,6 +104,7 @@ class LockstepWorker:
         self.topology = topology = replace(topology, pattern_partitions=partitions)
         self.global_rows = GlobalRows(topology.global_tables)
         self.tables = LocalTables(self)
+        self.input_end = InputEnd()
         self._app = _App(topology.app, topology, partitions)
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
         self._transport = _Transport(self.cluster)
@@ -167,6 +170,7 @@ class LockstepWorker:
             0,
             is_lockstep=True,
             open_calls=lambda _: SteppedCalls(self._transport.machine),
+            input_end=self.input_end,
         )
         session = self.session = Session(self._app, self._transport, options, threading.Event())
         self.topology, self.global_rows = session.topology, session.global_rows
@@ -205,6 +209,21 @@ class LockstepWorker:
             if (pause_s := loop.next_pause_s()) == inf:
                 return
             self._clock.advance(pause_s)
+
+    def run_in_batches(self, *, commit: bool = True) -> None:
+        """Like `run`, with batches as large as those of a worker that has a backlog."""
+        if (session := self.session) is None:
+            return
+        one_by_one, session.steps.pace = session.steps.pace, FullBatches()
+        try:
+            self.run(commit=commit)
+        except ProcessingError:  # The rest of its batch is lost, so go back to the last commit.
+            self.start()
+            self.detect_backlogs()
+            self.run(commit=commit)
+            raise
+        finally:
+            session.steps.pace = one_by_one
 
     def run_beside_command(self) -> None:
         """Do what can be done without a pause. Unlike `run`, it waits for no input that is held back."""

@@ -50,6 +50,7 @@ class MemoryWorker:
             connectors=self.connectors if runs_connectors else None,
             warm_up_records=warm_up_records,
         )
+        self.input_end = self._options.input_end
         self._stop = threading.Event()
 
     def step(self) -> None:

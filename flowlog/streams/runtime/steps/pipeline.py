@@ -58,6 +58,7 @@ class Pipeline:
         stores: Mapping[str, Store],
         stream_time_ms: int,
         held_times: Mapping[Node, int],
+        end_times: Mapping[Node, int],
         expects_records: Callable[[], bool],
     ) -> None:
         """`expects_records`: whether records in flight may still need a table's current rows."""
@@ -67,7 +68,7 @@ class Pipeline:
         self.stores = stores
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
-        self._held_times = held_times
+        self._held_times, self._end_times = held_times, end_times
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(
@@ -103,7 +104,7 @@ class Pipeline:
         self.operator_stages = list(self._operators)
         self.is_expiring = False
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
-        self.hold_times(held_times)
+        self.set_times(held_times, end_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.takes_columns = False
         self._in_order: list[TaskStage] = list(self._stages.values())
@@ -163,15 +164,16 @@ class Pipeline:
 
     # Work
 
-    def hold_times(self, held_times: Mapping[Node, int]) -> None:
-        """Keep these steps at earlier times than the task's; the others follow stream time again."""
-        self._held_times = held_times
+    def set_times(self, held_times: Mapping[Node, int], end_times: Mapping[Node, int]) -> None:
+        """Keep these steps at earlier and at later times than the task's; the others follow it again."""
+        self._held_times, self._end_times = held_times, end_times
         for stage in self.operator_stages:
-            stage.held_ms = held_times.get(stage.node)
+            stage.held_ms, stage.end_ms = held_times.get(stage.node), end_times.get(stage.node)
 
     def time_of(self, node: Node) -> int:
         """The stream time that a step sees."""
-        return min(self.stream_time_ms, self._held_times.get(node, self.stream_time_ms))
+        time_ms = max(self.stream_time_ms, self._end_times.get(node, -1))
+        return min(time_ms, self._held_times.get(node, time_ms))
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
         """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
@@ -302,10 +304,13 @@ class Pipeline:
                 time_ms = stage.now_ms if stage.node.has_windows else self.time_of(stage.node)
                 before = store.position()
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
+                if stage.end_ms is not None:
+                    expiry_ms = stage.expiry_ms(self.stream_time_ms)
+                    position = structs.replace(position, stream_time_ms=expiry_ms, end_ms=time_ms)
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             if not (self.is_migrating or self.is_converting):
-                stage.written(self._around.memory, self._shrink)
+                stage.written(self.stream_time_ms, self._around.memory, self._shrink)
         self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)

@@ -69,6 +69,8 @@ class OperatorStage:
         self.now_ms = context.now_ms
         self.held_ms: int | None = None
         """A stream time that it does not get beyond, while it takes earlier records."""
+        self.end_ms: int | None = None
+        """A stream time that it has at least, because its input has ended."""
         self.delay_ms = delay_ms
         self.on_due: Callable[[], None] = lambda: None
         """Called when its operator begins or ceases to have results that are `due`."""
@@ -89,6 +91,10 @@ class OperatorStage:
         self._log_form = None if is_off else node.log_form(context)
 
     def process(self, stream_time_ms: int) -> None:
+        if (end_ms := self.end_ms) is not None:
+            stream_time_ms = max(stream_time_ms, end_ms)
+            for rows in self.inputs:  # They come round a loop, and must not open a window again.
+                rows[:] = [(*row[:4], max(row[4], end_ms), *row[5:]) for row in rows]
         if (held_ms := self.held_ms) is not None:
             stream_time_ms = min(stream_time_ms, held_ms)
             for rows in self.inputs if self.delay_ms is None else ():
@@ -174,6 +180,8 @@ class OperatorStage:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))
         elif (held_ms := self.held_ms) is not None:
             seen = replace(seen, clocks=[min(ms, held_ms) for ms in batch.clocks])
+        elif (end_ms := self.end_ms) is not None:
+            seen = replace(seen, clocks=[max(ms, end_ms) for ms in batch.clocks])
         groups, rest = seen.groups(node.window, *fold.columns(batch))
 
         def apply() -> None:
@@ -245,6 +253,8 @@ class OperatorStage:
         Raises:
             NotStorableError: a function gave a state that does not fit its annotation.
         """
+        if self.end_ms is not None:
+            stream_time_ms = max(stream_time_ms, self.end_ms)
         if self.held_ms is not None:
             stream_time_ms = min(stream_time_ms, self.held_ms)
         if self.delay_ms is not None:
@@ -272,7 +282,13 @@ class OperatorStage:
             self._then(flushed.updates)
         return flushed
 
-    def written(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
+    def expiry_ms(self, stream_time_ms: int) -> int:
+        """The time by which its retention counts. The end of the input does not move it."""
+        if self.end_ms is None:
+            return self.now_ms
+        return min(self.now_ms, delayed_ms(stream_time_ms, self.delay_ms))
+
+    def written(self, stream_time_ms: int, memory: StateMemory, shrink: Callable[[], None]) -> None:
         """The commit is done. The row cache is resized to fit the memory budget; see `MemoryUse`."""
         if self._erased.changes:
             self._erased = Flushed()
@@ -284,7 +300,7 @@ class OperatorStage:
             self._report(memory, shrink)
             scale = operator.cache_scale
             operator.cache_entries = memory.allowed_rows(self.memory_user, row_bytes, scale=scale)
-        operator.written(self.now_ms)
+        operator.written(self.expiry_ms(stream_time_ms))
         if count is None or count > operator.cache_entries // 2:
             self._report(memory, shrink)
 

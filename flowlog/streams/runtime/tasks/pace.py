@@ -97,3 +97,10 @@ class OneByOne(Pace):
         self, task_id: TaskId, count: int, duration_s: float, *, takes_frames: bool = False
     ) -> None:
         """Durations change nothing."""
+
+
+class FullBatches(OneByOne):
+    """Batches of the size that a fast step gets in a worker."""
+
+    def limit(self, task_id: TaskId, *, takes_frames: bool = False) -> int:
+        return FRAME_ROWS_MAX if takes_frames else self._most(task_id)

@@ -25,6 +25,8 @@ class Share:
     """Whether the task's stream time stands still too, so that only jobs change its stores."""
     holds_handover = False
     """Whether the next version of the app has to wait before it takes over the task."""
+    has_input_ended = False
+    """Whether no more input will come, so that `emit=fl.every(...)` holds nothing back."""
     incomplete: frozenset[str] = frozenset()
     """The tables that must not be queried."""
 
@@ -38,6 +40,10 @@ class Share:
 
     def held_times(self) -> Mapping[Node, int]:
         """The steps whose time is behind the task's, because earlier records are still to come."""
+        return {}
+
+    def end_times(self) -> Mapping[Node, int]:
+        """The steps whose time is ahead of the task's, because no more records will come."""
         return {}
 
     def start(self) -> None:
@@ -86,7 +92,7 @@ class Shares:
         """Apply what the shares hold back now."""
         self._add_up()
         self._task.progress.is_held = self.holds_time
-        self._task.pipeline.hold_times(self.held_times)
+        self._task.pipeline.set_times(self.held_times, self.end_times)
 
     def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
         for one in self.all:
@@ -107,9 +113,11 @@ class Shares:
         self.holds_input = any(one.holds_input for one in self.all)
         self.holds_time = any(one.holds_time for one in self.all)
         self.holds_handover = any(one.holds_handover for one in self.all)
+        self.has_input_ended = any(one.has_input_ended for one in self.all)
         self.incomplete = frozenset[str]().union(*(one.incomplete for one in self.all))
         held_times: dict[Node, int] = {}
         for one in self.all:
             for node, time_ms in one.held_times().items():
                 held_times[node] = min(time_ms, held_times.get(node, time_ms))
         self.held_times = held_times
+        self.end_times = {node: ms for one in self.all for node, ms in one.end_times().items()}

@@ -80,6 +80,7 @@ class Task:
             stores=self.stores,
             stream_time_ms=position.stream_time_ms,
             held_times=self.shares.held_times,
+            end_times=self.shares.end_times,
             expects_records=self.expects_records,
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls

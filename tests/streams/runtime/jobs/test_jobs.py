@@ -245,7 +245,8 @@ def tell(jobs, monkeypatch, *, kills, seed=0):
 
 
 def test_each_job_has_a_story():
-    assert {job.name for job in JOBS} == set(KINDS.values())
+    in_the_contract = "the end of the input"  # It waits for all others, and nothing follows it.
+    assert {job.name for job in JOBS} == {*KINDS.values(), in_the_contract}
 
 
 @pytest.mark.parametrize("job", KINDS)

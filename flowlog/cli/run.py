@@ -1,0 +1,84 @@
+"""`flowlog run`: an app over the input that is there, to its end."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from flowlog.config.sections import WORKER_VARIABLES, WorkerSettings, worker_settings
+
+from . import options
+from .apps import load_app
+from .commands import Command
+from .exits import ExitCode
+from .output import Column, emit_document, render
+from .progress import progress
+
+if TYPE_CHECKING:
+    from flowlog.running.summary import RunSummary
+
+_COLUMNS: Final = Column("what"), Column("name"), Column("count", "count")
+_COUNTS: Final = "read", "written", "late", "failed", "unreadable", "dropped"
+
+
+@click.command("run", cls=Command)
+@click.argument("app")
+@click.option(
+    "--data",
+    "data_dir",
+    metavar="DIR",
+    help="Keep the topics and tables here, so that the next run processes only what is new.",
+)
+@click.option(
+    "--state-dir",
+    metavar="DIR",
+    envvar=WORKER_VARIABLES["state_dir"],
+    help="With a cluster, where the tables are kept between runs (default flowlog-state).",
+)
+@click.option(
+    "--state-memory",
+    metavar="SIZE",
+    envvar=WORKER_VARIABLES["state_memory"],
+    help="How much memory the tables may take, as 2GB (default 512MB).",
+)
+def command(app: str, data_dir: str | None, state_dir: str | None, state_memory: str | None) -> int:
+    """Run APP (module:attr or file.py[:attr]) to the end of its input, and print a summary.
+
+    It starts a broker of its own, closes all windows at the end, and replaces the results of an
+    earlier run. With --data, or with a cluster from -b, the environment or flowlog.toml, it processes
+    what is new and leaves windows open. It exits with 7 if records were late or have failed.
+    """
+    from flowlog.base.own_process import stop_event
+    from flowlog.running.once import Run
+    from flowlog.running.workers import uses_cluster
+
+    chosen = options.current()
+    own = worker_settings(chosen.config(), WorkerSettings(state_dir, None, state_memory))
+    has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
+    run = Run(load_app(app), chosen.settings() if has_cluster else None, own, data_dir)
+    with stop_event() as stop, progress("records read", run.read_count, None):
+        summary = run.run(stop, owns_process=True)
+    _print(chosen, summary)
+    return ExitCode.OK if summary.is_complete else ExitCode.INCOMPLETE
+
+
+def _print(chosen: options.Options, summary: RunSummary) -> None:
+    document = asdict(summary) | {"is_complete": summary.is_complete}
+    rows = [
+        {"what": what, "name": name, "count": count}
+        for what in _COUNTS
+        for name, count in document[what].items()
+    ]
+    sections = [render(chosen.output or "table", _COLUMNS, rows)]
+    if chosen.output != "csv":
+        lines = [f"Lost: {one}." for one in summary.losses]
+        if not summary.is_complete:
+            lines.append("The results lack some of the input; the warnings above say why.")
+        is_closed = summary.has_closed_windows
+        lines.append(
+            "All windows are closed." if is_closed else "Open windows wait for the next run."
+        )
+        sections.append("".join(f"{line}\n" for line in lines))
+    emit_document(chosen, document, sections)

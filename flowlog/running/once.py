@@ -1,0 +1,259 @@
+"""`App.run_once` and `flowlog run`: a worker in the calling thread, and a thread that says when it is done."""
+
+from __future__ import annotations
+
+import logging
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from math import inf
+from pathlib import Path
+from typing import Any, Final
+
+from flowlog.base.background import in_background
+from flowlog.base.text_files import data_path
+from flowlog.broker.embedded import Broker
+from flowlog.client.resolving import BOOTSTRAP_NAMES, resolve_settings
+from flowlog.client.settings import ClientSettings
+from flowlog.config.file import load_config
+from flowlog.config.sections import WorkerSettings, worker_settings
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.connection.catching_up import CatchUp
+from flowlog.streams.connection.kafka import KafkaConnection
+from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.streams.losses import MEANINGS, noted_losses
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.results.counters import Outcome
+from flowlog.streams.runtime.worker import Worker
+from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.topology import Topology
+
+from .summary import RunSummary
+from .whole_input import WholeInputApp, check_targets, clear_targets
+from .workers import new_worker, uses_cluster
+
+log: Final = logging.getLogger("flowlog.run")
+
+PAUSE_S: Final = 0.05
+REPORT_S: Final = 30.0
+PATIENCE_S: Final = 120.0
+"""The run fails if a connector fails for so long, or if another worker has a source for so long."""
+_TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
+"""Results have the times of their records, which may be years old."""
+
+
+def run_once(
+    app: RunnableApp,
+    bootstrap: str | None,
+    properties: Mapping[str, Any] | None,
+    profile: str | None,
+    given: WorkerSettings,
+    data_dir: str | None,
+) -> RunSummary:
+    """See `App.run_once`."""
+    file, cluster = load_config(profile=profile), None
+    named = bootstrap or next(
+        (str(v) for k, v in (properties or {}).items() if k in BOOTSTRAP_NAMES), None
+    )
+    if uses_cluster(named, data_dir, file):
+        cluster = resolve_settings(bootstrap, properties, file=file)
+    run = Run(app, cluster, worker_settings(file, given), data_dir)
+    return run.run(threading.Event(), owns_process=False)
+
+
+class Run:
+    """One run. Without `cluster` and `data_dir` it keeps nothing, and ends the input."""
+
+    def __init__(
+        self,
+        app: RunnableApp,
+        cluster: ClientSettings | None,
+        own: WorkerSettings,
+        data_dir: str | Path | None,
+    ) -> None:
+        """Raises ConfigError if the run could not end, or would have no input."""
+        _refuse_endless(app.topology())
+        self._is_whole = cluster is None and data_dir is None
+        self._app = WholeInputApp(app) if self._is_whole else app
+        self._sinks = [one for one in app.topology().connectors if isinstance(one, DeclaredSink)]
+        self._cluster, self._own, self._data_dir = cluster, own, data_dir
+        self._worker: Worker | None = None
+
+    def read_count(self) -> int:
+        """How many records the sources have read so far. Any thread may ask."""
+        statuses = self._worker.connectors.statuses() if self._worker else []
+        return sum(one.records for one in statuses if one.kind == "source")
+
+    def run(self, stop: threading.Event, *, owns_process: bool) -> RunSummary:
+        """Return when the sinks have all results. It sets `stop`.
+
+        Raises:
+            KeyboardInterrupt: someone else has set `stop` before the end.
+            FlowlogError: as for a worker; or a target has rows that would be doubled.
+        """
+        losses = noted_losses()
+        with self._place() as (settings, own):
+            settings = replace(
+                settings,
+                reader_group=self._app.topology().app,
+                replication_factor=self._app.replication_factor,
+            )
+            worker = self._worker = new_worker(self._app, settings, replace(own, http=None))
+            if self._is_whole:
+                check_targets(self._sinks, _most_partitions(self._app))
+            clear_targets(self._sinks)
+            worker.connectors.end_sources()
+            ending = in_background(lambda: self._end(worker, settings, stop), "flowlog-run")
+            try:
+                worker.run(stop, owns_process=owns_process)
+            finally:
+                stop.set()
+                ending.exception()
+            if not ending.result():
+                raise KeyboardInterrupt
+        return self._summary(worker, noted_losses() - losses)
+
+    @contextmanager
+    def _place(self) -> Iterator[tuple[ClientSettings, WorkerSettings]]:
+        """A data folder has the layout of `flowlog dev`."""
+        if self._cluster is not None:
+            yield self._cluster, self._own
+            return
+        with ExitStack() as stack:
+            if self._data_dir is None:
+                folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flowlog-")))
+            else:
+                folder = data_path(self._data_dir).absolute()
+                _prepare_folder(folder)
+            properties = _TEMPORARY_BROKER if self._is_whole else {}
+            broker = stack.enter_context(Broker(data_dir=folder / "broker", properties=properties))
+            settings = ClientSettings(bootstrap=broker.bootstrap)
+            yield settings, replace(self._own, state_dir=str(folder / "state"))
+
+    def _end(self, worker: Worker, settings: ClientSettings, stop: threading.Event) -> bool:
+        """Stop the worker when all is done; False if it has stopped before."""
+        try:
+            watch = _Watch(worker, stop)
+            watch.until(lambda: "" if worker.is_ready() else "the worker to start")
+            watch.until(watch.unfinished_source)
+            if self._is_whole:
+                worker.input_end.is_requested = True
+                watch.until(lambda: "" if worker.input_end.is_reached else "the steps to finish")
+            if stop.is_set():
+                return False
+            with closing(KafkaConnection(self._app, settings)) as connection:
+                _catch_up(connection, worker, watch, sinks=False)
+                worker.connectors.flush_sinks()
+                _catch_up(connection, worker, watch, sinks=True)
+            return not stop.is_set()
+        finally:
+            stop.set()
+
+    def _summary(self, worker: Worker, losses: Counter[str]) -> RunSummary:
+        tasks, statuses = worker.counters.snapshot().values(), worker.connectors.statuses()
+        topology = self._app.topology()
+
+        def by_step(*outcomes: Outcome) -> Counter[str]:
+            found: Counter[str] = Counter()
+            for name, step in (one for task in tasks for one in task.steps.items()):
+                found[name] += sum(getattr(step, one) for one in outcomes)
+            return found
+
+        read = sum((Counter(task.topics) for task in tasks), Counter[str]())
+        own = {one.name for one in topology.internal_topics}
+        sources = {one.name: one.records for one in statuses if one.kind == "source"}
+        failed = by_step("skipped", "dead_letters", "set_aside")
+        failed.update({one.name: one.skipped + one.dead_letters for one in statuses})
+        if late := +by_step("late"):
+            del losses["late"]
+        return RunSummary(
+            read={name: count for name, count in read.items() if name not in own} | sources,
+            written={one.name: one.records for one in statuses if one.kind == "sink"},
+            late=dict(late),
+            failed=dict(+failed),
+            unreadable={one.name: one.unreadable for one in statuses if one.unreadable},
+            dropped=dict(+by_step("dropped")),
+            losses=tuple(MEANINGS[kind] for kind in losses),
+            has_closed_windows=self._is_whole,
+        )
+
+
+class _Watch:
+    """Waits, says now and then what for, and gives up on connectors that get nowhere."""
+
+    def __init__(self, worker: Worker, stop: threading.Event) -> None:
+        self._connectors, self._stop = worker.connectors, stop
+        self._standby_s: dict[str, float] = {}
+
+    def until(self, missing: Callable[[], str]) -> None:
+        """Wait until the function names nothing to wait for, or the worker stops."""
+        report_s = time.monotonic() + REPORT_S
+        while (found := missing()) and not self._stop.wait(PAUSE_S):
+            for one in self._connectors.statuses():
+                if one.failing_s > PATIENCE_S:
+                    raise ConnectorError(f"{one.kind} {one.name} keeps failing: {one.error}")
+            if time.monotonic() > report_s:
+                report_s += REPORT_S
+                log.warning("still waiting for %s", found)
+
+    def unfinished_source(self) -> str:
+        """Raises FlowlogError if another worker keeps one."""
+        for one in self._connectors.statuses():
+            if one.kind != "source" or one.state == "finished":
+                continue
+            if one.state != "standby":
+                self._standby_s.pop(one.name, None)
+                return f"source {one.name} to end; it has read {one.records:,} records"
+            if (
+                time.monotonic() - self._standby_s.setdefault(one.name, time.monotonic())
+                > PATIENCE_S
+            ):
+                raise ConnectorError(
+                    f"another worker reads source {one.name}",
+                    hint="stop the app's workers, or wait for the earlier run to end",
+                )
+            return f"source {one.name}, which another worker has or had"
+        return ""
+
+
+def _catch_up(connection: KafkaConnection, worker: Worker, watch: _Watch, *, sinks: bool) -> None:
+    wait = CatchUp(
+        connection, worker.queries or connection.queries, inf, sinks=sinks, sources=False
+    )
+    done = in_background(wait.run, "flowlog-catch-up")
+    try:
+        watch.until(lambda: "" if done.done() else wait.waits_for)
+    finally:
+        wait.cancelled.set()
+    if done.done():
+        done.result()
+
+
+def _refuse_endless(topology: Topology) -> None:
+    for one in topology.connectors:
+        if isinstance(one, DeclaredSource) and (
+            one.info.is_endless or one.info.on_every_worker or one.info.has_snapshot
+        ):
+            raise ConfigError(
+                f"source {one.name} ({one.info.description}) has no end, so the run would never finish",
+                hint="run the app with flowlog dev or flowlog worker, or read files with fl.io.files",
+            )
+
+
+def _most_partitions(app: RunnableApp) -> int:
+    topics = (*app.topology().external_topics, *app.topology().internal_topics)
+    return max([app.partitions or 1, *(one.partitions or 1 for one in topics)])
+
+
+def _prepare_folder(folder: Path) -> None:
+    if any(folder.glob("broker-*")):
+        raise FlowlogError(
+            f"{folder} has the data of several brokers",
+            code="OTHER_DATA",
+            hint="start them, and name them with -b; or choose another folder",
+        )
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)

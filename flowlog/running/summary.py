@@ -1,0 +1,35 @@
+"""What `App.run_once` returns."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunSummary:
+    """What one run has done. The counts are by the name of a source, topic, step or sink.
+
+    read: the records that the sources have read, and that the steps have read of other input topics.
+    written: the rows that the sinks have written.
+    late: too late for a window or a join, whether they went to a `late=` topic or not.
+    failed: skipped, or made dead letters; also those whose time is too far ahead.
+    unreadable: the files that a source has had to leave out, or a part of which is damaged.
+    dropped: left out for lack of a key or a value. That is no problem by itself.
+    losses: sentences on data that was lost in other ways.
+    has_closed_windows: false with a data folder or a cluster.
+    """
+
+    read: Mapping[str, int]
+    written: Mapping[str, int]
+    late: Mapping[str, int]
+    failed: Mapping[str, int]
+    unreadable: Mapping[str, int]
+    dropped: Mapping[str, int]
+    losses: tuple[str, ...]
+    has_closed_windows: bool
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether no record was late, failed or lost, and every file could be read."""
+        return not (self.late or self.failed or self.unreadable or self.losses)

@@ -1,0 +1,153 @@
+"""The end of the input: closes all windows and fires all event-time timers, for `flowlog run` and tests.
+
+Whenever the app has processed all of its topics, the next step gets a time of its own, at which it holds nothing
+back any more. The steps go in the order in which records flow, so each has all its input before it closes.
+Stream time does not move, so no `ttl` or retention ends early, and no result is late. The wall clock does not
+move either.
+
+It needs a worker that runs all tasks, and nobody may write input any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.records import TIMESTAMP_MAX_MS
+from flowlog.streams.runtime.steps.stages import OperatorStage
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import StepEnd, TaskPosition
+from flowlog.streams.topology.describe import side_topics
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.topology import Topology
+
+from .job import IsOver, Job, JobTools, Need
+
+
+class EndShare(Share):
+    """It holds nothing back."""
+
+    def __init__(self, task: Task, last: TaskPosition) -> None:
+        super().__init__(task)
+        self.ends = dict(last.ends)
+        self.next: tuple[OperatorStage, int] | None = None
+        """The step to close now, and its time for that."""
+
+    def end_times(self) -> Mapping[Node, int]:
+        nodes = (one.node for one in self.task.sub_topology.stages)
+        return {one: self.ends[one.name].time_ms for one in nodes if one.name in self.ends}
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"ends": dict(self.ends)} if self.ends else {}
+
+    def start(self) -> None:
+        if self.ends:
+            self.begin()
+
+    def begin(self) -> None:
+        """Let `emit=fl.every(...)` hold nothing back, and let timers have results in the future."""
+        self.has_input_ended = self.task.progress.needs_commit = True
+        self.task.times.input.limit_ms = TIMESTAMP_MAX_MS
+        self.task.shares.refresh()
+
+    def closing_of(self, stage: OperatorStage) -> tuple[OperatorStage, int] | None:
+        """The next value of `next` for this step; None if it has closed."""
+        end = self.ends.get(stage.node.name)
+        if end and end.count >= stage.operator.closing_count:
+            return None
+        time_ms = stage.operator.closing_ms()
+        return None if time_ms is None else (stage, time_ms + (stage.delay_ms or 0))
+
+    def close(self, stage: OperatorStage, time_ms: int) -> None:
+        before = self.ends.get(stage.node.name, StepEnd(-1, 0))
+        self.ends[stage.node.name] = StepEnd(max(time_ms, before.time_ms), before.count + 1)
+        self.task.progress.needs_commit = True
+        self.task.shares.refresh()
+
+
+class EndJob(Job[EndShare]):
+    name = "the end of the input"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        self._end = tools.input_end
+        self._order: list[Node] = []
+
+    def join(self, task: Task, last: TaskPosition) -> EndShare:
+        return EndShare(task, last)
+
+    def poll(self, shares: Sequence[EndShare]) -> Sequence[EndShare]:
+        if not self._end.is_requested or self._end.is_reached:
+            return ()
+        for share in shares:
+            share.next = None
+        with self._asking_cluster():
+            if self._is_at_rest(shares):
+                self._end.is_reached = not self._plan(shares)
+        return () if self._end.is_reached else shares
+
+    def need(self, share: EndShare) -> Need | None:
+        return Need.COMMIT if share.next else None
+
+    def step(self, share: EndShare, is_over: IsOver) -> bool:
+        assert share.next is not None, "`need` has asked for this step"
+        share.close(*share.next)
+        with self._steps.calling(share.task):
+            share.task.pipeline.process_stages()
+        self._steps.maybe_send(share.task)
+        return True
+
+    def _is_at_rest(self, shares: Sequence[EndShare]) -> bool:
+        """Whether all tasks run here, have processed all their input, and have committed it."""
+        topics, tasks = self._links.topics, [one.task for one in shares]
+        parts = topics.topology.sub_topologies
+        if len(tasks) < sum(one.task_count(topics.counts) for one in parts):
+            return False
+        if not all(map(_has_nothing_to_do, tasks)):
+            return False
+        readers = {Partition(*part): task for task in tasks for part in task.parts}
+        return all(
+            readers[part].progress.processed_offset(part.topic) >= end
+            for part, end in self._links.quick_admin.end_offsets(list(readers)).items()
+        )
+
+    def _plan(self, shares: Sequence[EndShare]) -> bool:
+        """Choose the next step; False if all have closed."""
+        if new := [one for one in shares if not one.has_input_ended]:
+            for share in new:
+                share.begin()
+            return True
+        stages = [(one, stage) for one in shares for stage in one.task.pipeline.operator_stages]
+        self._order = self._order or _in_order_of_flow(self._links.topics.topology)
+        for node in self._order:
+            for share, stage in stages:
+                if stage.node is node:
+                    share.next = share.closing_of(stage)
+            if any(one.next for one in shares):
+                return True
+        return False
+
+
+def _has_nothing_to_do(task: Task) -> bool:
+    shares = task.shares
+    has_job = shares.holds_input or shares.holds_handover or shares.held_times or shares.is_filling
+    return task.is_at_commit and not (has_job or task.calls.is_running)
+
+
+def _in_order_of_flow(topology: Topology) -> list[Node]:
+    """All steps, each after those whose results reach it, also through a topic. Loops are cut anywhere."""
+    roots = {one.node: None for part in topology.sub_topologies for one in part.sources}
+    seen: set[Node] = set()
+
+    def after(node: Node) -> Iterator[Node]:
+        if node not in seen:
+            seen.add(node)
+            written = {*side_topics(node), *(one.name for one in node.sink_topics)}
+            readers = (one for one in roots if one.topic.name in written)
+            for follower in reversed([*node.children, *readers]):
+                yield from after(follower)
+            yield node
+
+    return [node for root in reversed(roots) for node in after(root)][::-1]
