@@ -2,7 +2,7 @@
 
     python -m benchmarks.run_once
 
-Each copy of the year is moved back by 53 weeks. The Parquet files must equal DuckDB's answers.
+Each copy of the year is moved back by 53 weeks. One year fills the tables' memory and the sinks' batches. The Parquet files must equal DuckDB's answers.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ for name, size, by in (
     ("days", "1d", lambda flight: flight.destination),
 ):
     table = app.table(departures, name=name, by=by, window=fl.tumbling(size), emit="close", agg=agg)
-    table.to(fl.io.parquet(name, key=("name", "start", "stop")))
+    table.to(fl.io.parquet(name, key="name", max_rows=10_000))
 """
 QUESTIONS = {"hours": ("carrier", 3_600), "days": ("destination", 86_400)}
 PEAK = """
@@ -91,7 +91,7 @@ def wrong_rows(folder: Path) -> int:
                 f"select {key}, epoch(scheduled)::bigint // {size_s} * {size_s}, count(*), sum(delay_minutes)"
                 f" from read_csv('{folder}/flights/*.csv') where delay_minutes is not null group by all"
             )
-            found = f"select name, epoch(start)::bigint, departures, delay from '{folder}/{name}/*.parquet'"
+            found = f"select name, epoch(window_start)::bigint, departures, delay from '{folder}/{name}/*.parquet'"
             for one, other in (wanted, found), (found, wanted):
                 count += len(database.sql(f"({one}) except all ({other})").fetchall())
     return count

@@ -40,8 +40,9 @@ log: Final = logging.getLogger("flowlog.run")
 
 PAUSE_S: Final = 0.05
 REPORT_S: Final = 30.0
-PATIENCE_S: Final = 120.0
-"""The run fails if a connector fails for so long, or if another worker has a source for so long."""
+FAILING_S: Final = 120.0
+STANDBY_S: Final = 120.0
+"""The run fails if another worker has a source for so long. A killed one loses it sooner."""
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
 
@@ -105,7 +106,9 @@ class Run:
             worker = self._worker = new_worker(self._app, settings, replace(own, http=None))
             if self._is_whole:
                 check_targets(self._sinks, _most_partitions(self._app))
-            clear_targets(self._sinks)
+            clear_targets(
+                self._sinks, log_level=logging.INFO if self._is_whole else logging.WARNING
+            )
             worker.connectors.end_sources()
             ending = in_background(lambda: self._end(worker, settings, stop), "flowlog-run")
             try:
@@ -186,19 +189,25 @@ class _Watch:
     """Waits, says now and then what for, and gives up on connectors that get nowhere."""
 
     def __init__(self, worker: Worker, stop: threading.Event) -> None:
-        self._connectors, self._stop = worker.connectors, stop
+        self._connectors, self._counters, self._stop = worker.connectors, worker.counters, stop
         self._standby_s: dict[str, float] = {}
 
     def until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for, or the worker stops."""
-        report_s = time.monotonic() + REPORT_S
+        report_s, count = time.monotonic() + REPORT_S, self._record_count()
         while (found := missing()) and not self._stop.wait(PAUSE_S):
             for one in self._connectors.statuses():
-                if one.failing_s > PATIENCE_S:
+                if one.failing_s > FAILING_S:
                     raise ConnectorError(f"{one.kind} {one.name} keeps failing: {one.error}")
             if time.monotonic() > report_s:
-                report_s += REPORT_S
-                log.warning("still waiting for %s", found)
+                report_s, before, count = report_s + REPORT_S, count, self._record_count()
+                level = logging.WARNING if count == before else logging.INFO
+                log.log(level, "still waiting for %s", found)
+
+    def _record_count(self) -> int:
+        """It grows while anything moves."""
+        count = sum(one.total("records") for one in self._counters.snapshot().values())
+        return count + sum(one.records for one in self._connectors.statuses())
 
     def unfinished_source(self) -> str:
         """Raises FlowlogError if another worker keeps one."""
@@ -210,7 +219,7 @@ class _Watch:
                 return f"source {one.name} to end; it has read {one.records:,} records"
             if (
                 time.monotonic() - self._standby_s.setdefault(one.name, time.monotonic())
-                > PATIENCE_S
+                > STANDBY_S
             ):
                 raise ConnectorError(
                     f"another worker reads source {one.name}",

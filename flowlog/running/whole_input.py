@@ -132,7 +132,7 @@ def _obstacle(sink: DeclaredSink, run_ids: Sequence[str], partition_count: int) 
     return "has the rows of an earlier run, which it cannot replace" if offsets else ""
 
 
-def clear_targets(sinks: Sequence[DeclaredSink]) -> None:
+def clear_targets(sinks: Sequence[DeclaredSink], *, log_level: int) -> None:
     """Delete what runs of the whole input have written. The run that follows writes it again."""
     run_ids = [_run_of(one).id for one in sinks]
     for one in sinks:
@@ -141,7 +141,9 @@ def clear_targets(sinks: Sequence[DeclaredSink]) -> None:
                 if not one.sink.has_other_rows(_run_of(one), run_ids) and one.sink.clear(
                     _run_of(one)
                 ):
-                    log.info("deleted the rows of an earlier run in %s", one.info.description)
+                    log.log(
+                        log_level, "deleted the rows of an earlier run in %s", one.info.description
+                    )
 
 
 def _run_of(sink: DeclaredSink, partition_count: int = 0) -> SinkRun:

@@ -78,7 +78,7 @@ def test_page_stats_survive_a_crash_and_a_lost_disk() -> None:
         t.send(example.clicks, example.Click("/home", 100, NOON))
         t.crash()
         t.restart(wipe_state=True)
-        t.send(example.clicks, example.Click("/home", 100, NOON + timedelta(seconds=90)))
+        t.finish()
         [out] = t.read(example.page_stats_closed)
         assert out.value == example.Stats(n=1)
 

@@ -1,0 +1,276 @@
+"""`flowlog run` and `App.run_once`, on a real broker."""
+
+import json
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from contextlib import closing, nullcontext
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+import duckdb
+import pytest
+
+import flowlog as fl
+from benchmarks import run_once as flights
+from flowlog.cli.main import main
+from flowlog.demo.flight_data import january
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.running import once
+from flowlog.streams.errors import ProcessingError, StateError
+
+pytestmark = pytest.mark.e2e
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("FLOWLOG_BOOTSTRAP", raising=False)
+    (tmp_path / "in").mkdir()
+
+
+@dataclass
+class Sale:
+    at: datetime
+    shop: str
+    amount: int
+
+
+def deliver(name, *sales):
+    """Each sale is a day of March, and an amount."""
+    lines = [f"2025-03-{day:02}T10:00:00Z,north,{amount}\n" for day, amount in sales]
+    Path("in", name).write_text("".join(["at,shop,amount\n", *lines]))
+
+
+def shop(name="shop", *, history=False, **options):
+    """Each day's total goes to Parquet and to SQLite, and each sale to SQLite."""
+    app = fl.App(name, **options)
+    files = fl.io.files("in/*", value=Sale, key="shop", settle="0s")
+    sales = app.source(f"{name}-sales", files, ts="at", history=history)
+
+    @app.table(sales, window=fl.tumbling("1d"), emit="close")
+    def days(total: int, sale: Sale) -> int:
+        return total + sale.amount * sale.amount // sale.amount
+
+    days.to(fl.io.parquet("days"))
+    days.to(fl.io.sql("sqlite:///shop.db", table="days"))
+    sales.to(fl.io.sql("sqlite:///shop.db", table="sales"), name="sales-sql")
+    return app
+
+
+def sql(statement):
+    with closing(sqlite3.connect("shop.db")) as database, database:
+        return [row[0] for row in database.execute(statement)]
+
+
+def totals():
+    """By day. Both sinks must agree."""
+    has_files = any(Path("days").glob("*.parquet"))
+    query = "select value from 'days/*.parquet' order by window_start"
+    found = [row[0] for row in duckdb.sql(query).fetchall()] if has_files else []
+    assert found == sql("select value from days order by window_start")
+    return found
+
+
+@pytest.mark.thorough
+def test_each_run_closes_all_windows_of_files_in_any_order_and_replaces_the_last_runs_rows():
+    deliver("a.csv", (9, 1), (9, 2))
+    deliver("b.csv", (1, 4), (5, 8))
+    summary = shop().run_once()
+    assert totals() == [4, 8, 3]
+    assert summary.read == {"shop-sales": 4}
+    assert summary.written == {"days-parquet": 3, "days-sql": 3, "sales-sql": 4}
+    assert (summary.is_complete, summary.has_closed_windows) == (True, True)
+    deliver("b.csv", (5, 16))
+    shop().run_once()
+    assert (totals(), sql("select sum(amount) from sales")) == ([16, 3], [19])
+
+
+@pytest.mark.thorough
+def test_a_data_folder_gets_what_is_new_leaves_windows_open_and_counts_late_records():
+    deliver("a.csv", (2, 1))
+    deliver("b.csv", (1, 2))
+    shop().run_once()
+    summary = shop(history=True).run_once(data_dir="data")
+    assert (totals(), summary.is_complete, summary.has_closed_windows) == ([2], True, False)
+    deliver("c.csv", (2, 4), (3, 8), (1, 16))
+    summary = shop(history=True).run_once(data_dir="data")
+    assert (totals(), sql("select sum(amount) from sales")) == ([2, 5], [31])
+    assert (summary.read, summary.late) == ({"shop-sales": 3}, {"days": 1})
+    assert not summary.is_complete
+    with pytest.raises(StateError, match="no earlier run of this kind"):
+        shop().run_once()
+    assert totals() == [2, 5]
+
+
+@pytest.mark.thorough
+def test_a_run_on_a_cluster_goes_on_where_the_last_one_ended(each_broker, monkeypatch):
+    name = f"shop-{uuid.uuid4().hex[:8]}"
+    deliver("a.csv", (1, 1), (2, 2))
+    shop(name).run_once(each_broker.bootstrap)
+    deliver("b.csv", (3, 4))
+    monkeypatch.setenv("FLOWLOG_BOOTSTRAP", each_broker.bootstrap)
+    summary = shop(name).run_once()
+    assert (totals(), summary.read) == ([1, 2], {f"{name}-sales": 1})
+
+
+def command(capsys, *arguments, **options):
+    Path("app.py").write_text(f"from {__name__} import shop\napp = shop(**{options})\n")
+    sys.modules.pop("app", None)
+    code = main(["run", "app.py", *arguments])
+    sys.modules.pop("app", None)
+    return code, capsys.readouterr()
+
+
+@pytest.mark.thorough
+def test_failed_records_and_unreadable_files_are_in_the_summary_and_in_the_exit_code(capsys):
+    deliver("a.csv", (1, 1), (1, 0), (1, "none"))
+    Path("in/b.csv.gz").write_bytes(b"\x1f\x8b\x08\0\0\0\0\0\0\x03")
+    code, output = command(capsys, "-o", "json", on_error="skip")
+    summary = json.loads(output.out)
+    assert (code, totals()) == (7, [1])
+    assert summary["failed"] == {"days": 1, "shop-sales": 1}
+    assert summary["unreadable"] == {"shop-sales": 1}
+
+
+@pytest.mark.thorough
+def test_the_command_prints_a_summary_and_exits_with_0(capsys):
+    deliver("a.csv", (1, 1))
+    code, output = command(capsys)
+    assert code == 0
+    assert "read shop-sales 1 written days-parquet 1" in " ".join(output.out.split())
+    assert output.out.endswith("All windows are closed.\n")
+
+
+@pytest.mark.thorough
+def test_a_step_that_stops_the_worker_ends_the_run():
+    deliver("a.csv", (1, 0))
+    with pytest.raises(ProcessingError, match="ZeroDivisionError"):
+        shop().run_once()
+
+
+@pytest.mark.thorough
+def test_rows_of_others_are_never_deleted():
+    deliver("a.csv", (1, 1))
+    sql("create table sales as select 7 as amount")
+    with pytest.raises(StateError, match="sales-sql could write rows twice"):
+        shop().run_once()
+    assert sql("select amount from sales") == [7]
+
+
+class ListSink:
+    """It keeps offsets unless they are None."""
+
+    info = fl.io.SinkInfo(kind="list", description="a list")
+
+    def __init__(self, offsets, error=None):
+        self.rows, self.offsets, self.error = [], offsets, error
+
+    def open(self, run):
+        return nullcontext(self)
+
+    def stored_offsets(self):
+        return self.offsets
+
+    def write(self, batch):
+        if self.error:
+            raise self.error
+        self.rows += [row.value for row in batch.rows]
+        self.offsets[batch.partition] = batch.next_offset
+
+
+def counting(sink):
+    app = fl.App("counting")
+
+    @app.source("numbers")
+    def numbers(position: int | None) -> Iterator[tuple[int, int]]:
+        yield from ((number, number + 1) for number in range(position or 0, 3))
+
+    numbers.to(sink)
+    return app
+
+
+@pytest.mark.thorough
+def test_a_sink_that_cannot_replace_its_rows_is_written_only_once():
+    counting(sink := ListSink({})).run_once()
+    with pytest.raises(StateError, match="has the rows of an earlier run"):
+        counting(sink).run_once()
+    assert sink.rows == [0, 1, 2]
+    with pytest.raises(StateError, match="cannot tell what an earlier run has written"):
+        counting(ListSink(None)).run_once()
+
+
+@pytest.mark.thorough
+def test_a_sink_that_keeps_failing_ends_the_run(monkeypatch):
+    monkeypatch.setattr(once, "FAILING_S", 0)
+    with pytest.raises(FlowlogError, match="keeps failing: OSError: it is away"):
+        counting(ListSink({}, OSError("it is away"))).run_once()
+
+
+def test_a_run_that_could_not_end_or_has_no_input_is_refused():
+    app = fl.App("logs")
+    app.topic("lines", value=str).count(name="counts")
+    with pytest.raises(ConfigError, match="has no source"):
+        app.run_once()
+    app = fl.App("logs")
+    app.source("lines", fl.io.tail("app.log"))
+    with pytest.raises(ConfigError, match=r"source lines \(.*app.log\) has no end"):
+        app.run_once(data_dir="data")
+    with pytest.raises(ConfigError, match=r"finds nothing to read in in/\*"):
+        shop().run_once()
+    with pytest.raises(ConfigError, match="either a data folder or a cluster"):
+        shop().run_once("127.0.0.1:1", data_dir="data")
+
+
+DYING = """
+import os, signal
+from flowlog.streams.runtime.tasks.task import Task
+from tests.e2e.test_run import shop
+written = Task.written
+def dying(task, position):
+    if task.record_count:
+        os.kill(os.getpid(), signal.SIGKILL)
+    written(task, position)
+Task.written = dying
+shop().run_once(data_dir="data")
+"""
+
+
+@pytest.mark.slow
+def test_a_killed_run_goes_on_exactly_once():
+    for day in range(1, 11):
+        deliver(f"{day:02}.csv", *[(day, 1)] * 3_000)
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
+    died = subprocess.run([sys.executable, "-c", DYING], env=environment, timeout=120)
+    assert died.returncode == -signal.SIGKILL
+    assert shop().run_once(data_dir="data").is_complete
+    assert (totals(), sql("select count(*) from sales")) == ([3_000] * 9, [30_000])
+
+
+@pytest.mark.thorough
+def test_caught_up_waits_for_the_files_that_are_there(flowlog_broker):
+    app = fl.App(f"shop-{uuid.uuid4().hex[:8]}")
+    sales = app.source(app.name, fl.io.files("in/*", value=Sale, settle="1s"))
+    sales.to(fl.io.sql("sqlite:///shop.db", table="sales"))
+    deliver("a.csv", *[(1, 1)] * 600)
+    Path("in/empty.csv").touch()
+    with app.running(flowlog_broker.bootstrap, http=None) as client:
+        client.caught_up()
+        assert sql("select count(*) from sales") == [600]
+        deliver("b.csv", (1, 1))
+        client.caught_up()
+        assert sql("select count(*) from sales") == [601]
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc")
+def test_flights_in_shuffled_files_give_the_answers_of_duckdb(tmp_path):
+    flights.write_files(tmp_path, january()[:6_000], files=6, copies=2)
+    summary = flights.run(tmp_path)
+    assert (summary["read"], summary["is_complete"]) == ({"flights": 12_000}, True)
+    assert flights.wrong_rows(tmp_path) == 0
