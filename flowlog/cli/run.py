@@ -69,7 +69,7 @@ def _print(chosen: options.Options, summary: RunSummary) -> None:
     rows = [
         {"what": what, "name": name, "count": count}
         for what in _COUNTS
-        for name, count in document[what].items()
+        for name, count in getattr(summary, what).items()
     ]
     sections = [render(chosen.output or "table", _COLUMNS, rows)]
     if chosen.output != "csv":

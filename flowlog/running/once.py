@@ -141,8 +141,8 @@ class Run:
         """Stop the worker when all is done; False if it has stopped before."""
         try:
             watch = _Watch(worker, stop)
-            watch.until(lambda: "" if worker.is_ready() else "the worker to start")
             watch.until(watch.unfinished_source)
+            watch.until(lambda: "" if worker.is_ready() else "the tasks to start")
             if self._is_whole:
                 worker.input_end.is_requested = True
                 watch.until(lambda: "" if worker.input_end.is_reached else "the steps to finish")
@@ -225,7 +225,7 @@ class _Watch:
                     f"another worker reads source {one.name}",
                     hint="stop the app's workers, or wait for the earlier run to end",
                 )
-            return f"source {one.name}, which another worker has or had"
+            return f"source {one.name} to start; another worker may have it"
         return ""
 
 
@@ -254,8 +254,9 @@ def _refuse_endless(topology: Topology) -> None:
 
 
 def _most_partitions(app: RunnableApp) -> int:
-    topics = (*app.topology().external_topics, *app.topology().internal_topics)
-    return max([app.partitions or 1, *(one.partitions or 1 for one in topics)])
+    counts = [app.partitions, *(one.partitions for one in app.topology().external_topics)]
+    counts += (one.partitions for one in app.topology().internal_topics)
+    return max(one or 1 for one in counts)
 
 
 def _prepare_folder(folder: Path) -> None:

@@ -23,6 +23,7 @@ from flowlog.demo.flight_data import january
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.running import once
 from flowlog.streams.errors import ProcessingError, StateError
+from tests.docs.blocks import blocks
 
 pytestmark = pytest.mark.e2e
 
@@ -161,6 +162,36 @@ def test_rows_of_others_are_never_deleted():
     with pytest.raises(StateError, match="sales-sql could write rows twice"):
         shop().run_once()
     assert sql("select amount from sales") == [7]
+
+
+@pytest.mark.thorough
+def test_a_join_finds_the_rows_of_a_file_that_is_read_later():
+    app = fl.App("shop")
+    sales = app.source("sales", fl.io.files("in/*", value=Sale, key="shop", settle="0s"), ts="at")
+    shops = app.source("shops", fl.io.files("shops.csv", value=dict, key="shop", settle="2s"))
+
+    @app.join(sales, app.table(shops), how="left")
+    def cities(sale: Sale, shop: dict | None) -> str:
+        return shop["city"] if shop else "unknown"
+
+    cities.to(sink := ListSink({}))
+    deliver("a.csv", (1, 1))
+    Path("shops.csv").write_text("shop,city\nnorth,Oslo\n")
+    app.run_once()
+    assert sink.rows == ["Oslo"]
+
+
+@pytest.mark.thorough
+def test_the_first_screen_of_the_readme_runs(capsys):
+    readme = Path(__file__).parents[2] / "README.md"
+    code, page = next(iter(blocks(readme, "python"))).text, readme.read_text()
+    Path("daily.py").write_text(code)
+    printf, _, *shown = page[page.index("printf 'at,") :].split("```")[0].splitlines()
+    subprocess.run(printf, shell=True, check=True)
+    assert main(["run", "daily.py"]) == 0
+    del sys.modules["daily"]
+    assert capsys.readouterr().out.splitlines()[: len(shown)] == shown
+    assert duckdb.sql("select key, value from 'days/*.parquet'").fetchall() == [("north", 42)]
 
 
 class ListSink:

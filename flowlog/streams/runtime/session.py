@@ -86,7 +86,7 @@ class Session:
         """Connect and join the group; if that fails, nothing stays open.
 
         While its tables wait for snapshots, a live version does not join, and runs only connectors.
-        The next session then finds the rows in the tables' topics.
+        The next session then finds the rows in the tables' topics. A single run waits for all its sources.
 
         Raises:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
@@ -101,7 +101,7 @@ class Session:
                 stack.callback(self._snapshots.close)
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
-            self.has_joined = self._snapshots is None or not self._snapshots.are_missing
+            self.has_joined = not self._waits_for_sources
             self.warm_up: WarmUp | None = None
             if self.has_joined:
                 join = partial(self.links.input.subscribe, self.membership)
@@ -127,9 +127,15 @@ class Session:
     @property
     def is_over(self) -> bool:
         """Whether the worker has to stop, or to start again with other topics."""
-        may_join = not self.has_joined and not (self._snapshots and self._snapshots.are_missing)
+        may_join = not self.has_joined and not self._waits_for_sources
         has_changed = self.is_outdated or self.links.topics.has_new_writers
         return self.links.stop.is_set() or has_changed or may_join
+
+    @property
+    def _waits_for_sources(self) -> bool:
+        if self._snapshots is None or self._connectors is None:
+            return False
+        return self._snapshots.are_missing or self._connectors.are_reading_to_end
 
     @property
     def is_outdated(self) -> bool:

@@ -90,6 +90,12 @@ class Connectors:
         for loop in self._loops:
             loop.is_once = True
 
+    @property
+    def are_reading_to_end(self) -> bool:
+        """Whether a source has yet to end, after `end_sources`."""
+        sources = (one for one in self._loops if one.is_once and one.status.kind == "source")
+        return any(one.status.state != "finished" for one in sources)
+
     def flush_sinks(self) -> None:
         """From now on the sinks wait for no full batch. Any thread may call it."""
         self._is_flushing = True

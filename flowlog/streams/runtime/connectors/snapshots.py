@@ -31,7 +31,7 @@ class Snapshots:
     """Follows the positions of the sources that the app's tables have to wait for."""
 
     def __init__(self, admin: Admin, topology: Topology) -> None:
-        missing = {}
+        self._clock, missing = admin.clock, {}
         for source in _sources_of_tables(topology):
             prepare_positions(admin, source)
             part = Partition(source.positions_topic, 0)
@@ -46,6 +46,10 @@ class Snapshots:
         return bool(self._reader.left)
 
     def poll(self) -> None:
+        """It waits a moment, also if no snapshot is missing."""
+        if not self.are_missing:
+            self._clock.sleep(POLL_S)
+            return
         for part, messages in self._reader.poll(POLL_S).batches.items():
             if any(message.key() == _KEY for message in messages):
                 self._reader.stop(Partition(*part))
