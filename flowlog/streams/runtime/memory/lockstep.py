@@ -29,7 +29,7 @@ from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.session import Session, SessionOptions
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
-from flowlog.streams.runtime.tasks.pace import FullBatches
+from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
@@ -214,7 +214,9 @@ class LockstepWorker:
         """Like `run`, with batches as large as those of a worker that has a backlog."""
         if (session := self.session) is None:
             return
-        one_by_one, session.steps.pace = session.steps.pace, FullBatches()
+        pace = session.steps.pace
+        assert isinstance(pace, OneByOne), "the session is in lockstep"
+        pace.takes_batches = True
         try:
             self.run(commit=commit)
         except ProcessingError:  # The rest of its batch is lost, so go back to the last commit.
@@ -223,7 +225,7 @@ class LockstepWorker:
             self.run(commit=commit)
             raise
         finally:
-            session.steps.pace = one_by_one
+            pace.takes_batches = False
 
     def run_beside_command(self) -> None:
         """Do what can be done without a pause. Unlike `run`, it waits for no input that is held back."""

@@ -89,18 +89,16 @@ class Pace:
 class OneByOne(Pace):
     """Batches of one message. An error then loses no other, and tasks alternate in a fixed order."""
 
+    takes_batches = False
+    """While it is set, batches have the size that a fast step gets in a worker."""
+
     def limit(self, task_id: TaskId, *, takes_frames: bool = False) -> int:
         """A backlog is one frame: a function that is right only for single rows must fail its test."""
-        return FRAME_ROWS_MAX if takes_frames else 1
+        if takes_frames:
+            return FRAME_ROWS_MAX
+        return self._most(task_id) if self.takes_batches else 1
 
     def note(
         self, task_id: TaskId, count: int, duration_s: float, *, takes_frames: bool = False
     ) -> None:
         """Durations change nothing."""
-
-
-class FullBatches(OneByOne):
-    """Batches of the size that a fast step gets in a worker."""
-
-    def limit(self, task_id: TaskId, *, takes_frames: bool = False) -> int:
-        return FRAME_ROWS_MAX if takes_frames else self._most(task_id)
