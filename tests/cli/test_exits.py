@@ -36,6 +36,7 @@ def test_the_exit_codes_are_frozen() -> None:
         "AUTH": 4,
         "TIMED_OUT": 5,
         "UNHEALTHY": 6,
+        "INCOMPLETE": 7,
         "INTERRUPTED": 130,
         "BROKEN_PIPE": 141,
     }

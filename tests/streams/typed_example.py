@@ -328,3 +328,8 @@ def at_home(frame: pl.DataFrame) -> pl.DataFrame:
 
 
 assert_type(at_home(pl.DataFrame()), pl.DataFrame)
+
+
+def nightly() -> None:
+    assert_type(app.run_once(data_dir="data"), fl.RunSummary)
+    assert_type(app.run_once().is_complete, bool)
