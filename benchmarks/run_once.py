@@ -2,7 +2,7 @@
 
     python -m benchmarks.run_once
 
-Each copy of the year is moved back by 53 weeks. One year fills the tables' memory and the sinks' batches. The Parquet files must equal DuckDB's answers.
+Each copy of the year is moved back by 53 weeks. The Parquet files must equal DuckDB's answers.
 """
 
 from __future__ import annotations
