@@ -23,7 +23,7 @@ from flowlog.streams.runtime.calls.call_rate import share_of
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import Snapshots
 from flowlog.streams.runtime.jobs.barrier import Barriers
-from flowlog.streams.runtime.jobs.job import JobTools
+from flowlog.streams.runtime.jobs.job import InputEnd, JobTools
 from flowlog.streams.runtime.jobs.scheduler import JobTable, Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
@@ -74,6 +74,7 @@ class SessionOptions:
     connectors: Connectors | None = None
     warm_up_records: int = WARM_UP_RECORDS
     jobs: JobTable = field(default_factory=lambda: JOBS)
+    input_end: InputEnd = field(default_factory=InputEnd)
 
 
 class Session:
@@ -85,7 +86,7 @@ class Session:
         """Connect and join the group; if that fails, nothing stays open.
 
         While its tables wait for snapshots, a live version does not join, and runs only connectors.
-        The next session then finds the rows in the tables' topics.
+        The next session then finds the rows in the tables' topics. A single run waits for all its sources.
 
         Raises:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
@@ -100,7 +101,7 @@ class Session:
                 stack.callback(self._snapshots.close)
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
-            self.has_joined = self._snapshots is None or not self._snapshots.are_missing
+            self.has_joined = not self._waits_for_sources
             self.warm_up: WarmUp | None = None
             if self.has_joined:
                 join = partial(self.links.input.subscribe, self.membership)
@@ -126,9 +127,15 @@ class Session:
     @property
     def is_over(self) -> bool:
         """Whether the worker has to stop, or to start again with other topics."""
-        may_join = not self.has_joined and not (self._snapshots and self._snapshots.are_missing)
+        may_join = not self.has_joined and not self._waits_for_sources
         has_changed = self.is_outdated or self.links.topics.has_new_writers
         return self.links.stop.is_set() or has_changed or may_join
+
+    @property
+    def _waits_for_sources(self) -> bool:
+        if self._snapshots is None or self._connectors is None:
+            return False
+        return self._snapshots.are_missing or self._connectors.are_reading_to_end
 
     @property
     def is_outdated(self) -> bool:
@@ -203,7 +210,7 @@ class Session:
 
         polls = Polls(links.input.seen_ends, clock.monotonic_s())
         intake = Intake(links, tasks, polls, options.memory)
-        steps = StepRunner(links, self.watchdog, runner)
+        steps = self.steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
             tasks.waits_to_settle, steps.pace = False, OneByOne()
         tools = JobTools(
@@ -213,6 +220,7 @@ class Session:
             steps=steps,
             open_store=options.open_store,
             barriers=Barriers(links),
+            input_end=options.input_end,
         )
         self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
         self.committer = Committer(links, tasks, intake, steps, polls)
