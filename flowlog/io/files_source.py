@@ -25,7 +25,7 @@ from .csv_table import CsvOptions
 from .decimals import finite_decoder
 from .files_formats import Format, RowReader, format_of
 from .files_pattern import FilePattern
-from .files_reading import FolderReader, Reading, unread_files
+from .files_reading import OPEN_LINE_FACTOR, FolderReader, Reading, unread_files
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -155,6 +155,10 @@ class _FileSource:
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
         return FolderReader(self._reading, run).chunks()
+
+    @property
+    def delay_s(self) -> float:
+        return self._reading.settle_s * OPEN_LINE_FACTOR
 
     def unread(self, positions: Mapping[str, Any]) -> list[str]:
         return unread_files(self._reading.pattern, positions)

@@ -1,5 +1,6 @@
 """`flowlog run` and `App.run_once`, on a real broker."""
 
+import gzip
 import json
 import os
 import signal
@@ -296,6 +297,20 @@ def test_caught_up_waits_for_the_files_that_are_there(flowlog_broker):
         deliver("b.csv", (1, 1))
         client.caught_up()
         assert sql("select count(*) from sales") == [601]
+
+
+@pytest.mark.thorough
+def test_caught_up_gives_up_a_file_that_the_source_cannot_finish(
+    flowlog_broker, monkeypatch, caplog
+):
+    monkeypatch.setattr("flowlog.streams.connection.catching_up.STANDSTILL_S", 1.0)
+    app = fl.App(f"shop-{uuid.uuid4().hex[:8]}")
+    app.source(app.name, fl.io.files("in/*", value=Sale, settle="10ms")).count(name="counts")
+    deliver("a.csv", (1, 1))
+    Path("in/b.csv.gz").write_bytes(gzip.compress(Path("in/a.csv").read_bytes())[:-12])
+    with app.running(flowlog_broker.bootstrap, http=None) as client:
+        client.caught_up()
+    assert "which does not read" in caplog.text
 
 
 @pytest.mark.thorough

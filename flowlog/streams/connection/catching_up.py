@@ -6,12 +6,13 @@ app's own inputs, so their ends are the next round's. A loop ends when a round f
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
@@ -39,6 +40,14 @@ from flowlog.streams.transports.direct.transport import admin_of
 from .following import Cursor, Offsets
 from .kafka import KafkaConnection
 
+log: Final = logging.getLogger("flowlog.streams.connection")
+
+_NOT_READ: Final = (
+    "caught_up stops waiting for source %s, which does not read %s. Is the file cut off, is no worker"
+    " running, or does the worker see another folder?"
+)
+
+STANDSTILL_S: Final = 10.0
 PAUSE_S: Final = 0.01
 GAP_MAX: Final = 1_000
 VERSION_CHECK_S: Final = 2.0
@@ -134,20 +143,28 @@ class CatchUp:
         if not isinstance(source := declared.source, ListedSource):
             return
 
-        def unread() -> Sequence[str]:
-            return source.unread(own_positions(stored_positions(self._view, declared)))
+        def read_positions() -> Mapping[str, Any]:
+            return own_positions(stored_positions(self._view, declared))
 
         try:
-            left = set(unread())
+            last, moved_s = read_positions(), time.monotonic()
         except ClientError as error:
             if error.code != NOT_ALLOWED:  # A client may have fewer rights than the workers.
                 raise
             return
 
+        left = set(source.unread(last))
+
         def missing() -> str:
+            nonlocal last, moved_s
             if left:
                 self.cancelled.wait(10 * PAUSE_S)
-                left.intersection_update(unread())
+                if (positions := read_positions()) != last or not positions:
+                    last, moved_s = positions, time.monotonic()
+                left.intersection_update(source.unread(positions))
+            if left and time.monotonic() > moved_s + source.delay_s + STANDSTILL_S:
+                log.warning(_NOT_READ, declared.name, min(left))
+                left.clear()
             return f"source {declared.name} to read {min(left)}" if left else ""
 
         had_files = bool(left)

@@ -196,6 +196,11 @@ class CheckedSource(Protocol):
 class ListedSource(Protocol):
     """A source that can list its input without reading it, so that `App.caught_up` waits for it."""
 
+    @property
+    def delay_s(self) -> float:
+        """For how long it may leave an item unread that it is going to read."""
+        ...
+
     def unread(self, positions: Mapping[str, Any]) -> Sequence[str]:
         """The names of the files or other items that are there now, and that these positions lack."""
         ...
