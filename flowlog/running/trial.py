@@ -13,6 +13,7 @@ from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.ports import Admin, OutRow
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
+from flowlog.streams.runtime.tasks.pace import FullBatches
 from flowlog.streams.topology.history import history_topics
 
 
@@ -42,7 +43,9 @@ class Trial:
                 note_history_end(worker.admin, topology.app, topic)
             self._app.set_query_service(worker.tables)
             try:
-                worker.start(takes_batches=True)
+                worker.start()
+                assert worker.session is not None, "it has started"
+                worker.session.steps.pace = FullBatches()
                 worker.detect_backlogs()
                 worker.run()
             finally:

@@ -20,7 +20,6 @@ from typing import Final
 from flowlog.base.object_store import ObjectStore
 
 STATE_FOLDER: Final = "_flowlog"
-COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
 _KEPT_COMMITS: Final = 3
 """A listing may miss both a commit that is being added and one that is being deleted."""
 
@@ -91,19 +90,23 @@ def has_other_sinks(store: ObjectStore, sink_id: str) -> bool:
     return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
 
 
-def delete_files(store: ObjectStore, sink_ids: Iterable[str]) -> None:
-    """Delete what these sinks have written. A folder without files may then get other columns."""
-    for sink in map(_short_id, sink_ids):
-        folder = f"{STATE_FOLDER}/{sink}"
-        for partition in store.sizes(folder):
-            for name in store.sizes(f"{folder}/{partition}"):
-                store.delete(f"{folder}/{partition}/{name}")
-            store.delete_empty_folder(f"{folder}/{partition}")
+def has_other_files(store: ObjectStore, sink_ids: Iterable[str]) -> bool:
+    """Whether the folder has Parquet files that none of these sinks has written."""
+    own = tuple(f"part-{_short_id(one)}-" for one in sink_ids)
+    return any(one.endswith(".parquet") and not one.startswith(own) for one in store.sizes(""))
+
+
+def delete_files(store: ObjectStore, sink_id: str) -> bool:
+    """Delete a sink's files and commits; False if it has none. After a crash, call it again."""
+    sink = _short_id(sink_id)
+    folders = [f"{STATE_FOLDER}/{sink}/{one}" for one in store.sizes(f"{STATE_FOLDER}/{sink}")]
+    paths = [*store.sizes("", f"part-{sink}-")]
+    paths += (f"{folder}/{name}" for folder in folders for name in store.sizes(folder))
+    for path in paths:
+        store.delete(path)
+    for folder in (*folders, f"{STATE_FOLDER}/{sink}"):
         store.delete_empty_folder(folder)
-        for name in store.sizes("", f"part-{sink}-"):
-            store.delete(name)
-    if not store.sizes("", "part-"):
-        store.delete(COLUMNS_FILE)
+    return bool(paths)
 
 
 def _short_id(sink_id: str) -> str:

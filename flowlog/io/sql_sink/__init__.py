@@ -121,6 +121,18 @@ class _SqlSink:
 
         return open_writer(self.url, *self._target_and_dialect(run), run)
 
+    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
+        from .writer import open_unprepared
+
+        with open_unprepared(self.url, *self._target_and_dialect(run), run) as writer:
+            return writer.has_other_rows(own_ids)
+
+    def clear(self, run: SinkRun) -> bool:
+        from .writer import open_unprepared
+
+        with open_unprepared(self.url, *self._target_and_dialect(run), run) as writer:
+            return writer.clear()
+
     def diagnose(self, run: SinkRun) -> Iterable[Diagnosis]:
         from .inspecting import SqlInspection
 
