@@ -13,7 +13,7 @@ from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.ports import Admin, OutRow
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
-from flowlog.streams.runtime.tasks.pace import FullBatches
+from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.topology.history import history_topics
 
 
@@ -45,7 +45,7 @@ class Trial:
             try:
                 worker.start()
                 assert worker.session is not None, "it has started"
-                worker.session.steps.pace = FullBatches()
+                worker.session.steps.pace = Pace()
                 worker.detect_backlogs()
                 worker.run()
             finally:
