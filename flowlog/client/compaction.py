@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
-from flowlog.records.batch import iter_batches
+from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.wire import messages
 
 from .cluster import Cluster
@@ -23,19 +24,24 @@ def is_compacted(cluster: Cluster, part: Partition, start_offset: int, end_offse
         ClientError: the leader does not respond.
         ConfigError: see `WireClient`.
     """
-    m = messages.fetch.request
-    row = m.FetchPartition(
-        partition=part.number, fetch_offset=start_offset, partition_max_bytes=FETCH_BYTES
-    )
-    topics = (m.FetchTopic(topic=part.topic, partitions=(row,)),)
-    request = m.FetchRequest(max_wait_ms=0, min_bytes=0, topics=topics, forgotten_topics_data=())
-    leader = LeaderOf(part.topic, part.number)
-    found = cluster.wire.ask(leader, request, BY_NAME, f"read {part}").responses[0].partitions[0]
     offset = start_offset
-    for batch in iter_batches(found.records or b""):
+    for batch in fetch_batches(cluster, part, start_offset):
         if offset >= end_offset:
             break
         if batch.base_offset > offset or batch.record_count <= batch.last_offset_delta:
             return True
         offset = batch.next_offset
     return False
+
+
+def fetch_batches(cluster: Cluster, part: Partition, offset: int) -> Iterator[RecordBatchView]:
+    """Those of one fetch, as the leader stores them: with markers and aborted records."""
+    m = messages.fetch.request
+    row = m.FetchPartition(
+        partition=part.number, fetch_offset=offset, partition_max_bytes=FETCH_BYTES
+    )
+    topics = (m.FetchTopic(topic=part.topic, partitions=(row,)),)
+    request = m.FetchRequest(max_wait_ms=0, min_bytes=0, topics=topics, forgotten_topics_data=())
+    leader = LeaderOf(part.topic, part.number)
+    found = cluster.wire.ask(leader, request, BY_NAME, f"read {part}").responses[0].partitions[0]
+    return iter_batches(found.records or b"")

@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.streams.connectors.clearing import ClearableSink
 from flowlog.streams.connectors.protocols import (
     ListedSource,
-    ReplaceableSink,
     Sink,
     SinkInfo,
     SinkRun,
@@ -34,6 +34,7 @@ log: Final = logging.getLogger("flowlog.run")
 
 _TOPIC_ID: Final = "whole-input"
 """It stands for the topic's id in a sink's id, which the targets store."""
+_HAS_OTHER_ROWS: Final = "has rows that no earlier run of this kind has written"
 _KEEP_STATE: Final = "give the run a data folder (--data DIR), so that it writes only what is new"
 
 
@@ -122,9 +123,9 @@ def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
 
 
 def _obstacle(sink: DeclaredSink, run_ids: Sequence[str], partition_count: int) -> str:
-    if isinstance(sink.sink, ReplaceableSink):
-        is_shared = sink.sink.has_other_rows(_run_of(sink), run_ids)
-        return "has rows that no earlier run of this kind has written" if is_shared else ""
+    if isinstance(sink.sink, ClearableSink):
+        target = sink.sink.describe_target(_run_of(sink), run_ids)
+        return _HAS_OTHER_ROWS if target.has_other_rows else ""
     with sink.sink.open(_run_of(sink, partition_count)) as writer:
         offsets = writer.stored_offsets()
     if offsets is None:
@@ -133,17 +134,30 @@ def _obstacle(sink: DeclaredSink, run_ids: Sequence[str], partition_count: int) 
 
 
 def clear_targets(sinks: Sequence[DeclaredSink], *, log_level: int) -> None:
-    """Delete what runs of the whole input have written. The run that follows writes it again."""
-    run_ids = [_run_of(one).id for one in sinks]
+    """Delete what runs of the whole input have written. The run that follows writes it again.
+
+    Raises:
+        StateError: those rows cannot be told from others. Nothing has been deleted.
+    """
+    run_ids, written = [_run_of(one).id for one in sinks], []
     for one in sinks:
-        if isinstance(one.sink, ReplaceableSink):
-            with outside_errors(one):
-                if not one.sink.has_other_rows(_run_of(one), run_ids) and one.sink.clear(
-                    _run_of(one)
-                ):
-                    log.log(
-                        log_level, "deleted the rows of an earlier run in %s", one.info.description
-                    )
+        if not isinstance(one.sink, ClearableSink):
+            continue
+        with outside_errors(one):
+            target = one.sink.describe_target(_run_of(one), run_ids)
+        if target.has_own_offsets and target.loses_other_rows:
+            raise StateError(
+                f"sink {one.name} could write rows twice: {one.info.description} has the rows of a"
+                " run that kept no data, among rows from elsewhere",
+                code="TARGET_NOT_EMPTY",
+                hint="write to a new target",
+            )
+        if target.has_own_offsets:
+            written.append((one, one.sink))
+    for one, sink in written:
+        with outside_errors(one):
+            sink.clear_target(_run_of(one), run_ids, may_drop=False)
+        log.log(log_level, "deleted the rows of an earlier run in %s", one.info.description)
 
 
 def _run_of(sink: DeclaredSink, partition_count: int = 0) -> SinkRun:

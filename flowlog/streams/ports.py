@@ -342,6 +342,12 @@ class Admin(LogAccess, Protocol):
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
         """Whether compaction has removed records between these offsets."""
 
+    def writers(self, topic: str) -> set[str]:
+        """Who wrote its records, by the `app` of `open_output`. It fetches all, but decodes none.
+
+        "" stands for unknown writers, such as those without transactions.
+        """
+
     def waited_s(self, part: Partition, offset: int) -> float | None:
         """How long ago the first record from this offset on was appended; None if it is unknown."""
 

@@ -223,4 +223,8 @@ def test_saving_the_app_restarts_it_and_an_error_in_it_waits_for_the_next_save(
     assert greeting("bob") == "goodbye bob\n"
     everything = run("-b", bootstrap, "consume", "greetings", "-e")[1]
     assert sorted(everything.splitlines()) == ["goodbye ada", "goodbye bob"]
+    assert run("-b", bootstrap, "produce", "greetings", stdin="mine\n")[0] == 0
+    app.write_text(APP.format(word="welcome"))
+    running.wait_line(r"^kept the state, .* delete topic greetings, which has records that another")
+    assert "mine" in run("-b", bootstrap, "consume", "greetings", "-e")[1].splitlines()
     assert running.end(signal.SIGINT) == 0

@@ -10,8 +10,8 @@ import sys
 import uuid
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
-from dataclasses import dataclass
-from datetime import datetime
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 import duckdb
@@ -23,6 +23,8 @@ from flowlog.cli.main import main
 from flowlog.demo.flight_data import january
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.running import once
+from flowlog.running.whole_input import clear_targets
+from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import ProcessingError, StateError
 from tests.docs.blocks import blocks
 
@@ -163,6 +165,17 @@ def test_rows_of_others_are_never_deleted():
     with pytest.raises(StateError, match="sales-sql could write rows twice"):
         shop().run_once()
     assert sql("select amount from sales") == [7]
+
+
+def test_a_run_with_data_is_refused_if_an_earlier_runs_rows_are_among_those_of_others():
+    sinks = [one for one in shop().topology().connectors if one.name == "sales-sql"]
+    for sink_id in "shop/sales-sql/whole-input", "other/sink/1":
+        with sinks[0].sink.open(replace(run_of(sinks[0], "", [0]), id=sink_id)) as writer:
+            row = fl.io.SinkRow("north", Sale(datetime.now(UTC), "north", 1), 0, 0, ())
+            writer.write(fl.io.SinkBatch(0, [row], None, 1))
+    with pytest.raises(StateError, match="among rows from elsewhere"):
+        clear_targets(sinks, log_level=0)
+    assert sql("select amount from sales") == [1, 1]
 
 
 @pytest.mark.thorough

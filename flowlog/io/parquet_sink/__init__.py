@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.base.extras import require
@@ -27,7 +27,7 @@ from flowlog.streams.connectors.protocols import (
 )
 from flowlog.streams.durations import Duration
 
-from .commits import STATE_FOLDER, has_other_files
+from .commits import STATE_FOLDER, has_commits, has_other_files
 
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
@@ -109,16 +109,6 @@ class _ParquetSink:
         with self._store() as store:
             yield ParquetWriter(store, run, self.columns)
 
-    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
-        with self._store() as store:
-            return has_other_files(store, own_ids)
-
-    def clear(self, run: SinkRun) -> bool:
-        from .writer import clear_folder
-
-        with self._store() as store:
-            return clear_folder(store, run)
-
     def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
         from .writer import diagnose_folder
 
@@ -133,12 +123,21 @@ class _ParquetSink:
             yield from diagnose_folder(store, run, self.columns)
 
     def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
-        """Each file names its sink, so those of others are never in the way."""
-        return TargetFacts(is_local=not bucket_and_prefix(self.place))
+        """Each file names its sink, so those of others can stay."""
+        with self._store() as store:
+            return TargetFacts(
+                is_local=not bucket_and_prefix(self.place),
+                has_own_offsets=any(has_commits(store, one) for one in own_ids),
+                has_other_rows=has_other_files(store, own_ids),
+                keeps_other_rows=True,
+            )
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str]) -> None:
-        for sink_id in own_ids:
-            self.clear(replace(run, id=sink_id))
+    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
+        from .writer import clear_folder
+
+        with self._store() as store:
+            for sink_id in own_ids:
+                clear_folder(store, sink_id)
 
     @contextmanager
     def _store(self) -> Iterator[ObjectStore]:

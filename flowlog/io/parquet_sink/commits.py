@@ -90,6 +90,10 @@ def has_other_sinks(store: ObjectStore, sink_id: str) -> bool:
     return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
 
 
+def has_commits(store: ObjectStore, sink_id: str) -> bool:
+    return _short_id(sink_id) in store.sizes(STATE_FOLDER)
+
+
 def has_other_files(store: ObjectStore, sink_ids: Iterable[str]) -> bool:
     """Whether the folder has Parquet files that none of these sinks has written."""
     own = tuple(f"part-{_short_id(one)}-" for one in sink_ids)

@@ -84,12 +84,10 @@ class ParquetWriter:
         return bytes(file.getvalue())
 
 
-def clear_folder(store: ObjectStore, run: SinkRun) -> bool:
-    """See `ReplaceableSink.clear`. A folder without files may then get other columns."""
-    has_deleted = delete_files(store, run.id)
-    if has_deleted and not has_other_sinks(store, run.id):
+def clear_folder(store: ObjectStore, sink_id: str) -> None:
+    """See `ClearableSink.clear_target`. A folder without files may then get other columns."""
+    if delete_files(store, sink_id) and not has_other_sinks(store, sink_id):
         store.delete(_COLUMNS_FILE)
-    return has_deleted
 
 
 def diagnose_folder(

@@ -121,18 +121,6 @@ class _SqlSink:
 
         return open_writer(self.url, *self._target_and_dialect(run), run)
 
-    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
-        from .writer import open_unprepared
-
-        with open_unprepared(self.url, *self._target_and_dialect(run), run) as writer:
-            return writer.has_other_rows(own_ids)
-
-    def clear(self, run: SinkRun) -> bool:
-        from .writer import open_unprepared
-
-        with open_unprepared(self.url, *self._target_and_dialect(run), run) as writer:
-            return writer.clear()
-
     def diagnose(self, run: SinkRun) -> Iterable[Diagnosis]:
         from .inspecting import SqlInspection
 
@@ -148,10 +136,11 @@ class _SqlSink:
 
         return SqlInspection(self.url, *self._target_and_dialect(run), run.id).facts(own_ids)
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str]) -> None:
+    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
         from .inspecting import SqlInspection
 
-        SqlInspection(self.url, *self._target_and_dialect(run), run.id).clear()
+        inspection = SqlInspection(self.url, *self._target_and_dialect(run), run.id)
+        inspection.clear(own_ids, may_drop=may_drop)
 
     def _target_and_dialect(self, run: SinkRun) -> tuple[Target, Dialect]:
         from .dialect import Target

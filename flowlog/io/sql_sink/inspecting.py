@@ -1,4 +1,4 @@
-"""What `flowlog doctor`, `sink remove` and `dev` learn about a sink's database, and remove there."""
+"""What `flowlog doctor`, `sink remove`, `dev` and `run` learn about a sink's database, and remove there."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from .dialect import Dialect, Target
 from .offsets import CHECKSUM_OF, FORMAT_MARK, REMOVED_MARK, StoredOffsets
 from .own_tables import OFFSETS_TABLE, exists, keys_table, postponed_table
 from .table_checks import check_key, columns_to_add, converters_for
+from .target_rows import delete_rows, has_rows, table_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,38 +74,55 @@ class SqlInspection:
 
     def facts(self, own_ids: Collection[str]) -> TargetFacts:
         """See `ClearableSink.describe_target`."""
-        is_local, table = self.url.is_local, self._table()
         if not self.dialect.has_database(self.url):
-            return TargetFacts(is_local=is_local)
+            return TargetFacts(is_local=self.url.is_local)
         with self._transaction() as (connection, offsets):
-            if not exists(connection, table):
-                return TargetFacts(is_local=is_local)
+            has_table = exists(connection, table_of(self.target))
             ids = offsets.sinks() - {FORMAT_MARK} if exists(connection, offsets.table) else set()
             apps = {one.partition("/")[0] for one in {*ids, self.sink_id} - {REMOVED_MARK}}
-            query = sa.select(sa.literal(1)).select_from(table).limit(1)
-            has_rows = connection.scalar(query) is not None
+            is_filled = has_table and has_rows(connection, self.target)
             return TargetFacts(
-                is_local=is_local,
-                has_other_rows=has_rows and not (ids and ids <= set(own_ids)),
-                is_shared=len(apps) > 1 or bool(self.dialect.referring_tables(connection)),
+                is_local=self.url.is_local,
+                has_own_offsets=not ids.isdisjoint(own_ids),
+                has_other_rows=is_filled and not (ids and ids <= set(own_ids)),
+                is_shared=has_table
+                and (len(apps) > 1 or bool(self.dialect.referring_tables(connection))),
             )
 
-    def clear(self) -> None:
-        """See `ClearableSink.clear_target`. A table whose columns still fit keeps its indexes."""
+    def clear(self, own_ids: Collection[str], *, may_drop: bool) -> None:
+        """See `ClearableSink.clear_target`. A table that no sink has opened is never dropped."""
         if not self.dialect.has_database(self.url):
             return
-        schema, table = self.target.schema, self._table()
+        target, table = self.target, table_of(self.target)
         with self._transaction() as (connection, offsets):
-            for own in offsets.table, keys_table(schema), postponed_table(schema):
-                if exists(connection, own):
-                    connection.execute(own.delete().where(own.c.table_name == table.name))
-            if exists(connection, table) and self._fits(connection):
-                connection.execute(table.delete())
-            elif exists(connection, table):
+            has_table = exists(connection, table)
+            ids = offsets.sinks() if exists(connection, offsets.table) else set()
+            is_filled = has_table and has_rows(connection, target)
+            if is_filled and (referring := self.dialect.referring_tables(connection)):
+                raise ConnectorError(
+                    f"the rows of an earlier run cannot be deleted from {target.quoted}, because"
+                    f" foreign keys of {', '.join(referring)} refer to them",
+                    hint="write to another table",
+                )
+            # The offsets of other sinks stay true as long as none of their rows is deleted.
+            keeps_others = not is_filled and bool(ids - {*own_ids, FORMAT_MARK})
+            self._forget(connection, offsets, own_ids if keeps_others else ids - {FORMAT_MARK})
+            if not keeps_others and exists(connection, keys := keys_table(target.schema)):
+                connection.execute(keys.delete().where(keys.c.table_name == target.name))
+            if has_table and may_drop and ids and not self._fits(connection):
                 table.drop(connection)
+            elif is_filled:
+                delete_rows(connection, target)
 
-    def _table(self) -> sa.Table:
-        return sa.Table(self.target.name, sa.MetaData(), schema=self.target.schema, quote=True)
+    def _forget(
+        self, connection: sa.Connection, offsets: StoredOffsets, ids: Collection[str]
+    ) -> None:
+        """Delete the offsets and the postponed rows of these sinks."""
+        names = [*ids, *(CHECKSUM_OF + one for one in ids)]
+        for table in offsets.table, postponed_table(self.target.schema):
+            if exists(connection, table):
+                is_theirs = (table.c.table_name == self.target.name) & table.c.sink.in_(names)
+                connection.execute(table.delete().where(is_theirs))
 
     def _fits(self, connection: sa.Connection) -> bool:
         target, found = self.target, self.dialect.columns(connection)

@@ -63,10 +63,6 @@ class StoredOffsets:
         self._put(self._sink_id, partition, offset)
         self._put(CHECKSUM_OF + self._sink_id, partition, 0)
 
-    def delete(self) -> None:
-        for sink in self._sink_id, CHECKSUM_OF + self._sink_id:
-            self._execute(self.table.delete().where(self._rows_of(sink)))
-
     def move(self, batch: SinkBatch) -> None:
         """Compare and set. It also locks the offset against other workers."""
         sink, partition = self._sink_id, batch.partition

@@ -15,7 +15,6 @@ from flowlog.io.equal_keys import KeyChange
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import (
     BadRowError,
-    ConnectorError,
     SinkBatch,
     SinkRow,
     SinkRun,
@@ -28,6 +27,7 @@ from .offsets import FORMAT_MARK, StoredOffsets
 from .own_tables import POSTPONED_TABLE, exists
 from .postponed import StoredPostponed
 from .table_checks import check_key, columns_to_add, converters_for
+from .target_rows import delete_rows, has_rows
 from .unique_values import OrderedUpsert
 
 log: Final = logging.getLogger("flowlog.io")
@@ -51,18 +51,10 @@ def open_writer(
     url: DatabaseUrl, target: Target, dialect: Dialect, run: SinkRun
 ) -> Iterator[SqlWriter]:
     """Connect, create what is missing, and check what is there."""
-    with open_unprepared(url, target, dialect, run) as writer:
+    with connected(url, dialect) as connection:
+        writer = SqlWriter(url, target, dialect, connection, run.id)
         writer.prepare(may_be_gone=run.is_resync)
         yield writer
-
-
-@contextmanager
-def open_unprepared(
-    url: DatabaseUrl, target: Target, dialect: Dialect, run: SinkRun
-) -> Iterator[SqlWriter]:
-    """Only connect."""
-    with connected(url, dialect) as connection:
-        yield SqlWriter(url, target, dialect, connection, run.id)
 
 
 class SqlWriter:
@@ -135,7 +127,9 @@ class SqlWriter:
         is_referenced = bool(self.referring_tables())
         with self._transaction():
             is_shared = is_referenced or self._offsets.has_other_sinks()
-            return not (is_shared and self._has_table() and self._has_rows())
+            return not (
+                is_shared and self._has_table() and has_rows(self._connection, self._target)
+            )
 
     def start_over(self, offsets: Mapping[int, int]) -> None:
         connection, table = self._connection, self._new_table()
@@ -150,40 +144,7 @@ class SqlWriter:
                 self._offsets.mark(FORMAT_MARK)
                 table.create(connection)
                 return
-            connection.execute(table.delete())
-            if self._has_rows():
-                raise ConnectorError(
-                    f"table {self._target.quoted} still has rows after a DELETE",
-                    hint="does row security or a trigger keep them? Empty the table yourself",
-                )
-
-    def has_other_rows(self, own_ids: Collection[str]) -> bool:
-        """See `ReplaceableSink`. The table was empty when the first of these sinks wrote to it."""
-        with self._transaction():
-            if not (self._has_table() and self._has_rows()):
-                return False
-            sinks = (
-                self._offsets.sinks() if exists(self._connection, self._offsets.table) else set()
-            )
-            return not (sinks := sinks - {FORMAT_MARK}) or not sinks.issubset(own_ids)
-
-    def clear(self) -> bool:
-        """See `ReplaceableSink`."""
-        with self._transaction():
-            if not (exists(self._connection, self._offsets.table) and self._offsets.read()):
-                return False
-            has_table = self._has_table()
-        if has_table:
-            if referring := self.referring_tables():
-                raise ConnectorError(
-                    f"the rows of an earlier run cannot be deleted from {self._target.quoted}, because"
-                    f" foreign keys of {', '.join(referring)} refer to them",
-                    hint="write to another table",
-                )
-            self.start_over({})
-        with self._transaction():
-            self._offsets.delete()
-        return True
+            delete_rows(connection, self._target)
 
     def write(self, batch: SinkBatch) -> None:
         with self._transaction(has_rows=True):
@@ -264,10 +225,6 @@ class SqlWriter:
 
     def _has_table(self) -> bool:
         return sa.inspect(self._connection).has_table(self._target.name, self._target.schema)
-
-    def _has_rows(self) -> bool:
-        query = sa.select(sa.literal(1)).select_from(self._new_table()).limit(1)
-        return self._connection.scalar(query) is not None
 
     def _new_table(self) -> sa.Table:
         target, type_of = self._target, self._dialect.column_type

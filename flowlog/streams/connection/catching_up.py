@@ -212,14 +212,15 @@ class CatchUp:
         return ""
 
     def _until(self, missing: Callable[[], str]) -> None:
-        """Wait until the function names nothing to wait for."""
+        """Wait until the function names nothing to wait for. A long wait asks less often."""
+        started_s = time.monotonic()
         while not self.cancelled.is_set():
             self._connection.check_open()
             self._maybe_check_version()
             if not (found := missing()):
                 return
             self.waits_for = found
-            self.cancelled.wait(PAUSE_S)
+            self.cancelled.wait(min(PAUSE_S + (time.monotonic() - started_s) / 20, 10 * PAUSE_S))
 
     def _maybe_check_version(self) -> None:
         if time.monotonic() >= self._next_check_s:

@@ -1,4 +1,4 @@
-"""A sink whose target `flowlog dev` can empty, before the app computes its results again."""
+"""A sink whose target `flowlog dev` and `flowlog run` can empty, before the app computes its results again."""
 
 from __future__ import annotations
 
@@ -14,13 +14,21 @@ class TargetFacts:
     """What clearing a target would mean.
 
     is_local: it is on this machine.
-    has_other_rows: clearing would delete rows that may come from elsewhere.
-    is_shared: another app writes it, or other data refers to its rows. It is never cleared.
+    has_own_offsets: a sink with one of the own ids has written it.
+    has_other_rows: it has rows that may come from elsewhere.
+    keeps_other_rows: clearing leaves those.
+    is_shared: another app writes it, or other data refers to its rows.
     """
 
     is_local: bool
+    has_own_offsets: bool = False
     has_other_rows: bool = False
+    keeps_other_rows: bool = False
     is_shared: bool = False
+
+    @property
+    def loses_other_rows(self) -> bool:
+        return self.has_other_rows and not self.keeps_other_rows
 
 
 @runtime_checkable
@@ -31,6 +39,9 @@ class ClearableSink(Protocol):
         """Change nothing."""
         ...
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str]) -> None:
-        """Delete the rows and the offsets, so that the sink opens as a new one. Safe to repeat."""
+    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
+        """Delete the rows and the offsets, so that the sink opens as a new one. Safe to repeat.
+
+        No worker writes the target meanwhile. `may_drop`: a table whose columns no longer fit goes too.
+        """
         ...

@@ -6,7 +6,7 @@ only for a `ConnectorError`, and for the exceptions of a faulty program, such as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import (
@@ -86,7 +86,7 @@ class SourceInfo:
     http_path: it takes the requests for this path of the worker's HTTP port; see `SourceRun.serve`.
     checks_senders: it authenticates those requests, so they do not need the port's token.
     is_endless: it never returns or sets `Chunk.ends_history`, so `history=True` and `flowlog run` are refused.
-    can_reread: reading it from the start has no effect outside, and sets `Chunk.ends_history`. After
+    can_reread: reading it from the start has no effect outside, and it heeds `SourceRun.is_once`. After
         an edit of the source, `flowlog dev` then fills its topic anew.
     """
 
@@ -153,7 +153,7 @@ class SourceRun:
         this source, such as the WAL behind a replication slot. It sets a metric.
     report_unreadable: call it with the number of files or other items that the source has to leave
         unread for now. It sets a metric.
-    is_once: `flowlog run` reads it, so return at the end of what is there now.
+    is_once: return at the end of what is there now, as for `flowlog run`.
     """
 
     app: str
@@ -333,19 +333,6 @@ class Sink(Protocol):
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
         """Connect, and create what is missing. Several workers may do so at once."""
-        ...
-
-
-@runtime_checkable
-class ReplaceableSink(Protocol):
-    """A sink whose rows `flowlog run` can replace when it computes them all again."""
-
-    def has_other_rows(self, run: SinkRun, own_ids: Collection[str]) -> bool:
-        """Whether the target has rows that may not be from sinks with these ids. Change nothing."""
-        ...
-
-    def clear(self, run: SinkRun) -> bool:
-        """Delete the rows and then the offsets of `run.id`; False if it has none. No worker writes them."""
         ...
 
 

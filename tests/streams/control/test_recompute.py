@@ -16,6 +16,7 @@ from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.running.trial import Trial
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
 from flowlog.streams.control.commands.recompute.recompute import Recompute
+from flowlog.streams.control.commands.recompute.rereading import reread
 from flowlog.streams.control.resources.connector_runs import outside_run
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.testing import TopologyTestDriver
@@ -245,11 +246,10 @@ def test_a_migration_is_run_instead(dev: Dev) -> None:
     assert dev.rows() == {"ada": "101!", "bob": "10!"}
 
 
-def test_data_without_a_record_is_judged_by_the_plan_and_its_outputs_need_a_yes(dev: Dev) -> None:
+def test_data_without_a_record_is_judged_by_the_plan(dev: Dev) -> None:
     dev.start(SHOP)
     (dev.folder / "shop.json").unlink()
-    assert dev.save(DOUBLED, agrees=True) == "recompute"
-    assert "delete topic totals" in dev.risks
+    assert (dev.save(DOUBLED), dev.risks) == ("recompute", "")
     assert (dev.save(SHOP), dev.risks) == ("recompute", "")
 
 
@@ -302,6 +302,33 @@ def test_expired_input_of_a_step_without_state_needs_a_yes_too(dev: Dev) -> None
     assert len(dev.values("large")) == 3
 
 
+@pytest.mark.parametrize("writer", ["", "other-app"])
+@pytest.mark.parametrize("topic", ["totals", "loop"])
+def test_an_output_needs_a_yes_once_another_program_has_written_to_it(
+    dev: Dev, topic: str, writer: str
+) -> None:
+    loop = 'loop = app.topic("loop", value=int)\norders.to(loop)\nloop.to("end")\n'
+    dev.start(SHOP + loop)
+    assert (dev.save(DOUBLED + loop), dev.risks) == ("recompute", "")
+    dev.worker.cluster.write(topic, (b"eve", b"7", 0, None, None), writer=writer)
+    assert dev.save(SHOP + loop) == "keep"
+    assert dev.risks.startswith(f"delete topic {topic}, which has records that another program")
+    assert b"7" in dev.values(topic)
+    assert dev.save(SHOP + loop, agrees=True, is_save=False) == "recompute"
+    assert b"7" not in dev.values(topic)
+    assert (dev.save(DOUBLED + loop), dev.risks) == ("recompute", "")
+
+
+def test_a_source_whose_files_are_gone_is_reread_without_a_wait(dev: Dev) -> None:
+    dev.start(SHOP + 'app.source("lines", fl.io.files("*.csv", value=dict))\n')
+    [source] = dev.module.app.topology().connectors
+    dev.worker.cluster.create_topic(source.positions_topic, 1)
+    dev.admin.append(source.positions_topic, [(b"first.csv", b"{}", 0, None, None)])
+    before_s = dev.admin.clock.monotonic_s()
+    assert reread(dev.admin, source).gone == ["first.csv"]
+    assert dev.admin.clock.monotonic_s() < before_s + 0.5, "this clock counts only the pauses"
+
+
 def test_an_edit_that_leaves_the_rows_right_needs_no_question(dev: Dev) -> None:
     dev.start(SHOP + "@app.table(orders)\ndef seen(n: int, _: int) -> int:\n    return n + 1\n")
     dev.expire_first_order()
@@ -326,10 +353,6 @@ def test_an_edit_that_leaves_the_rows_right_needs_no_question(dev: Dev) -> None:
         (
             SHOP + 'spent.to(fl.io.http("http://127.0.0.1:1/hook"))\n',
             "write all results to POST http://127.0.0.1:1 again",
-        ),
-        (
-            SHOP + 'loop = app.topic("loop", value=int)\norders.to(loop)\nloop.to("end")\n',
-            "delete topic loop, with any records that other programs wrote to it",
         ),
         (
             SHOP + "@app.stream(orders)\ndef route(n: int, ctx: fl.Ctx) -> None:\n"
@@ -378,7 +401,8 @@ def test_a_local_table_is_emptied_unasked_and_dropped_only_if_its_columns_do_not
     dev.write_to_sink()
     sql("create index mine on spent (value)")
     assert (dev.save(DOUBLED + TO_SQL), dev.risks) == ("recompute", "")
-    assert sql("select * from spent indexed by mine") == sql("select * from flowlog_offsets") == []
+    assert sql("select * from spent indexed by mine") == []
+    assert sql("select * from flowlog_offsets where partition >= 0") == []
     assert dev.save(SHOP.replace("int, cents: int) -> int", "float, cents: int) -> float") + TO_SQL)
     assert sql("pragma table_info(spent)") == []
 
@@ -444,6 +468,7 @@ def test_the_parquet_files_of_the_earlier_code_go_and_others_stay(dev: Dev) -> N
     )
     assert (dev.save(renamed), dev.risks) == ("recompute", "")
     assert [one.name for one in Path("out").glob("*.parquet")] == ["mine.parquet"]
+    assert "keeps rows from elsewhere" in dev.decision.plan.notes[0]
     dev.write_to_sink()
 
 

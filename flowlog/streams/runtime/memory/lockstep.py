@@ -63,7 +63,7 @@ class _Transport(MemoryTransport):
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
     ) -> BufferedOutput:
-        return BufferedOutput(self._cluster, self.machine)
+        return BufferedOutput(self._cluster, self.machine, app)
 
 
 @dataclass(frozen=True, slots=True)

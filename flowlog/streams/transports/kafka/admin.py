@@ -28,7 +28,7 @@ from flowlog.streams.ports import (
     TopicPart,
 )
 
-from .sender import end_transaction_of
+from .sender import end_transaction_of, owner_of
 from .upgrade_transaction import transaction
 
 T = TypeVar("T")
@@ -86,6 +86,12 @@ class KafkaAdmin(ClusterLogs, Admin):
         from flowlog.client.compaction import is_compacted  # The protocol takes long to import.
 
         return is_compacted(self._cluster, part, start_offset, end_offset)
+
+    def writers(self, topic: str) -> set[str]:
+        from flowlog.client.topic_writers import transactional_ids  # It takes long to import.
+
+        ranges = self.offset_ranges(self.partitions([topic]))
+        return set(map(owner_of, transactional_ids(self._cluster, ranges)))
 
     def waited_s(self, part: Partition, offset: int) -> float | None:
         from flowlog.client.unread import unread_records  # The protocol takes long to import.

@@ -10,6 +10,7 @@ No callback per record: librdkafka reports failures only, so a success costs not
 from __future__ import annotations
 
 import logging
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -543,6 +544,11 @@ def to_client(offsets: Sequence[Committed]) -> list[Any]:
 def new_transactional_id(app: str) -> str:
     """It ends with `PRODUCER_SUFFIX`."""
     return f"{app}-{uuid4().hex[:12]}"
+
+
+def owner_of(transactional_id: str) -> str:
+    """The app for which such an id was made. A fixed id is its own owner."""
+    return re.sub(r"-[0-9a-f]{12}$", "", transactional_id)
 
 
 def transaction_timeout_ms(settings: ClientSettings) -> int:

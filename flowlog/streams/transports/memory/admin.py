@@ -112,6 +112,9 @@ class MemoryAdmin(Admin):
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
         return False
 
+    def writers(self, topic: str) -> set[str]:
+        return {one for log in self._cluster.topics.get(topic, ()) for one in log.writers}
+
     def waited_s(self, part: Partition, offset: int) -> float | None:
         return None
 

@@ -112,12 +112,14 @@ class MemoryCluster:
         row: OutRow,
         partition: int = BY_KEY,
         transaction: Transaction | None = None,
+        writer: str = "",
     ) -> Message:
         """Append a record."""
         if partition == BY_KEY and topic in self.topics:
             partition = self._choose(row[0], len(self.topics[topic]))
         self.change_count += 1
-        return Message(topic, partition, self.log(topic, partition).append(row, transaction), row)
+        offset = self.log(topic, partition).append(row, transaction, writer)
+        return Message(topic, partition, offset, row)
 
     def read(self, topic: str) -> list[Message]:
         """A topic's committed records, by partition."""

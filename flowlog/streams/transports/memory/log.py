@@ -64,6 +64,8 @@ class Log:
         self.topic = topic
         self.partition = partition
         self.start_offset = 0
+        self.writers: set[str] = set()
+        """See `Admin.writers`."""
         self._entries: list[tuple[OutRow, Transaction | None] | None] = []
         self._open: dict[Transaction, int] = {}
         """The first offset of each open transaction, oldest first."""
@@ -78,12 +80,13 @@ class Log:
         """Where a reader of committed records stops."""
         return next(iter(self._open.values())) if self._open else len(self._entries)
 
-    def append(self, row: OutRow, transaction: Transaction | None = None) -> int:
+    def append(self, row: OutRow, transaction: Transaction | None = None, writer: str = "") -> int:
         """Return the row's offset."""
         offset = len(self._entries)
         if transaction is not None and transaction not in self._open:
             self._open[transaction] = offset
             transaction.logs[self] = None
+        self.writers.add(writer)
         self._entries.append(((*row[:4], None), transaction))
         return offset
 
@@ -95,7 +98,7 @@ class Log:
     def copy(self) -> Log:
         """A log with the same records at the same offsets, in which open transactions are aborted."""
         copy = Log(self.topic, self.partition)
-        copy.start_offset = self.start_offset
+        copy.start_offset, copy.writers = self.start_offset, set(self.writers)
         copy._entries = [None if one and one[1] in self._open else one for one in self._entries]
         copy._entries += [None] * len(self._open)
         return copy

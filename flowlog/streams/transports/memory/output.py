@@ -19,8 +19,10 @@ class MemoryOutput:
 
     has_met_limit = False
 
-    def __init__(self, cluster: MemoryCluster, machine: Machine, transactional_id: str) -> None:
-        self.transactional_id = transactional_id
+    def __init__(
+        self, cluster: MemoryCluster, machine: Machine, transactional_id: str, writer: str
+    ) -> None:
+        self.transactional_id, self._writer = transactional_id, writer
         self._cluster = cluster
         self._machine = machine
         self._epoch = cluster.fence(self.transactional_id) if transactional_id else 0
@@ -34,7 +36,7 @@ class MemoryOutput:
         transaction = self._begin()
         accepted, refused = _by_size(topic, rows, self._cluster)
         for row in accepted:
-            self._cluster.write(topic, row, partition, transaction)
+            self._cluster.write(topic, row, partition, transaction, self._writer)
         self._machine.at("sent")
         return refused
 
@@ -115,8 +117,8 @@ class BufferedOutput:
     transactional_id = ""
     """Without one, tasks send after each batch, so rows keep the order in which they were made."""
 
-    def __init__(self, cluster: MemoryCluster, machine: Machine) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: MemoryCluster, machine: Machine, writer: str) -> None:
+        self._cluster, self._writer = cluster, writer
         self._machine = machine
         self._waiting: list[tuple[str, int, Sequence[OutRow]]] = []
 
@@ -134,7 +136,7 @@ class BufferedOutput:
         self._machine.at("flushed")
         for topic, partition, rows in self._waiting:
             for row in rows:
-                self._cluster.write(topic, row, partition)
+                self._cluster.write(topic, row, partition, writer=self._writer)
         self._waiting.clear()
         if offsets and not member.group.may_commit(member.member):
             raise CommitRefusedError("the group has gone on without this member")

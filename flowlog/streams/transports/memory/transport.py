@@ -34,7 +34,7 @@ class MemoryTransport:
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
     ) -> Output:
         name = (fixed_id or self._cluster.new_id("producer")) if is_transactional else ""
-        return MemoryOutput(self._cluster, self.machine, name)
+        return MemoryOutput(self._cluster, self.machine, name, app if is_transactional else "")
 
     def open_input(self, terms: GroupTerms, stop: threading.Event) -> MemoryInput:
         if terms.connector_id:

@@ -16,7 +16,7 @@ class CodeRecord(msgspec.Struct, frozen=True):
 
     digests: see `step_digests`; "" for a part whose results come from several versions of its code.
     wall_clock: the steps whose results depend on when they ran.
-    outputs: by `topic_label` or a sink's description, whether it was empty when the app got it.
+    outputs: by a sink's description, whether its target was empty when the app got it.
     sinks: their topics, by name.
     sink_ids: those that the sinks had before their topics were deleted.
     declined: the id of the code for which the state was kept after a question.
@@ -30,10 +30,6 @@ class CodeRecord(msgspec.Struct, frozen=True):
     sink_ids: tuple[str, ...] = ()
     declined: str = ""
     begun: str = ""
-
-
-def topic_label(topic: str) -> str:
-    return f"topic {topic}"
 
 
 class RecordFile:

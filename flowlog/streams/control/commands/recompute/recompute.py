@@ -2,7 +2,7 @@
 
 The plan of `flowlog app plan` and the steps' digests say whether the state is out of date. The new code
 is first tried on a copy of the input. Then a reset deletes the state, and with it the earlier results,
-so the next worker finds what a first run would find. See docs/decisions/0210-recompute-on-save.md.
+so the next worker finds what a first run would find. See docs/decisions/0211-recompute-on-save.md.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.streams.control.planning.rebuild_input import InputFacts, survey_input
 from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
-from flowlog.streams.control.resources.inventory import filled_topics
 from flowlog.streams.control.resources.letters import READ_AGAIN, AppLetters, refuse_unsent_commands
 from flowlog.streams.control.resources.sink_starts import sink_id
 from flowlog.streams.ports import Admin
@@ -39,14 +38,14 @@ from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.step_digests import part_of, step_digests
 from flowlog.streams.topology.topology import Topology
 
-from .code_record import CodeRecord, RecordFile, topic_label
+from .code_record import CodeRecord, RecordFile
 from .recompute_plan import (
     Edit,
     RecomputeFacts,
     RecomputePlan,
     plan_recompute,
+    rewritten_topics,
     sinks_of,
-    written_topics,
 )
 from .rereading import Reread, reread
 
@@ -152,7 +151,7 @@ class Recompute:
         )
         self._file.write(structs.replace(mixed, begun=edit.code_id))
         apply_reset(self._admin, reset, steps)
-        emptied = *map(topic_label, plan.outputs), *(one.info.description for one in plan.cleared)
+        emptied = (one.info.description for one in plan.cleared)
         outputs = record.outputs | dict.fromkeys(emptied, True)
         self._file.write(structs.replace(computed, outputs=outputs, sink_ids=edit.sink_ids))
 
@@ -167,17 +166,14 @@ class Recompute:
         )
 
     def _with_new_outputs(self, known: Mapping[str, bool]) -> dict[str, bool]:
-        """Only now can it be told whether an output holds more than the app's results."""
-        found, topics = dict(known), set.union(*written_topics(self._topology))
-        new = [one for one in topics if one is not None and topic_label(one) not in known]
-        filled = filled_topics(self._admin, new) if new else ()
-        found |= {topic_label(one): one not in filled for one in new}
+        """Only now can it be told whether a target holds more than the app's results."""
+        found = dict(known)
         for sink in (one for one in sinks_of(self._topology) if one.info.description not in known):
             try:
                 target = describe_target(self._admin, sink, self._sink_ids)
             except FlowlogError:  # The worker waits for the target, or says what is wrong.
                 target = None
-            found[sink.info.description] = target is not None and not target.has_other_rows
+            found[sink.info.description] = target is not None and not target.loses_other_rows
         return found
 
     def _survey(self) -> RecomputeFacts:
@@ -199,7 +195,10 @@ class Recompute:
         sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
         # A source that starts over would bring erased keys back.
         stale = [one for one in sources if self._is_stale(one, held) and not reset.erased_count]
-        return RecomputeFacts(edit, reset, held, {one.name: reread(admin, one) for one in stale})
+        rereads = {one.name: reread(admin, one) for one in stale}
+        own = {topology.app, self._live, *(one.group for one in sources)}
+        shared = {x for x in (*rewritten_topics(topology), *rereads) if admin.writers(x) - own}
+        return RecomputeFacts(edit, reset, held, rereads, shared)
 
     def _is_stale(self, source: DeclaredSource, held: InputFacts) -> bool:
         """Whether its topic lacks what the source would give now."""
@@ -226,7 +225,7 @@ class Recompute:
     def _clear(self, sink: DeclaredSink) -> None:
         assert isinstance(sink.sink, ClearableSink), sink.name
         with outside_errors(sink):
-            sink.sink.clear_target(outside_run(self._admin, sink)[1], self._sink_ids)
+            sink.sink.clear_target(outside_run(self._admin, sink)[1], self._sink_ids, may_drop=True)
         if self._admin.commits(sink.group):
             self._admin.delete_group(sink.group)
 

@@ -23,7 +23,7 @@ from flowlog.streams.topology.sends import sent_topics
 from flowlog.streams.topology.step_digests import WHOLE_APP, part_of
 from flowlog.streams.topology.topology import Topology
 
-from .code_record import CodeRecord, topic_label
+from .code_record import CodeRecord
 from .rereading import Reread
 
 NOT_MENDED: Final = "NAME_TAKEN", "NOT_COPARTITIONED", "INPUT_GROWN", "APP_REPLACED"
@@ -104,12 +104,18 @@ class Edit:
 
 @dataclass(frozen=True, slots=True)
 class RecomputeFacts:
-    """`rereads`: of the sources whose topics are filled anew, by name. `input`: also that of sinks."""
+    """What the cluster and the sources say.
+
+    input: also that of sinks.
+    rereads: of the sources whose topics are filled anew, by name.
+    shared_topics: those of these topics, and of the outputs, that others may have written too.
+    """
 
     edit: Edit
     reset: ResetFacts
     input: InputFacts
     rereads: Mapping[str, Reread]
+    shared_topics: Collection[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +145,7 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
         facts.reset.inventory.partition_counts,
     )
     again, once = written_topics(topology)
-    outputs = {one for one in again - once if one is not None}
+    outputs = rewritten_topics(topology)
     topics = outputs | _misread_events(facts)
     sources = [one for one in topology.connectors if one.kind == "source"]
     topics |= {
@@ -158,13 +164,18 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
     gone = edit.record.sinks.keys() - {one.name for one in sinks_of(topology)}
     topics |= {sink_topic(app, name) for name in gone} & set(edit.record.sinks.values())
     risks = [*_lost_input(facts, topics, cleared), *_lost_state(facts)]
-    risks += _lost_outputs(facts, outputs & existing.keys(), cleared)
+    risks += _lost_outputs(facts, cleared)
     if any(one.end for one in facts.reset.ranges.values()) or facts.reset.inventory.positions:
         risks += _repeats(facts, again & {None, *once}, [x for x in refilled if x not in cleared])
     notes = [
         f"topic {one.name} keeps the records that its source gave before the edit"
         for one in sources
         if part_of(one) in edit.changed and one.name not in facts.rereads
+    ]
+    notes += [
+        f"{one.info.description} keeps rows from elsewhere, such as those of a run with other data"
+        for one in cleared
+        if (target := edit.targets[one.name]).has_other_rows and target.keeps_other_rows
     ]
     return RecomputePlan(
         frozenset(topics),
@@ -193,6 +204,12 @@ def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]
     others = {name for one in topology.aggregate_topics() for name in one} | topology.own_topics()
     others |= {x.topic.name for x in topology.connectors if x.kind == "source" or x.owns_topic}
     return again - others, once - others - {None}
+
+
+def rewritten_topics(topology: Topology) -> set[str]:
+    """The output topics that a recompute deletes."""
+    again, once = written_topics(topology)
+    return {one for one in again - once if one is not None}
 
 
 def listed(names: Sequence[str], most: int = 3) -> str:
@@ -256,15 +273,10 @@ def _lost_state(facts: RecomputeFacts) -> Iterator[str]:
         yield f"bring erased data back: {warning}"
 
 
-def _lost_outputs(
-    facts: RecomputeFacts, topics: Collection[str], cleared: Sequence[DeclaredSink]
-) -> Iterator[str]:
+def _lost_outputs(facts: RecomputeFacts, cleared: Sequence[DeclaredSink]) -> Iterator[str]:
     edit = facts.edit
-    filled = {part.topic for part, one in facts.input.ranges.items() if one.record_count}
-    for topic in sorted(topics):
-        is_input = topic in filled and topic in _read_topics(edit.topology)
-        if is_input or not edit.record.outputs[topic_label(topic)]:
-            yield f"delete topic {topic}, with any records that other programs wrote to it"
+    for topic in sorted(facts.shared_topics):
+        yield f"delete topic {topic}, which has records that another program may have written"
     for sink in cleared:
         target = sink.info.description
         if not edit.targets[sink.name].is_local:

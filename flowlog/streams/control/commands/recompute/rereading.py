@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any
 
 from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.streams.connectors.protocols import ConnectorError
@@ -13,9 +13,6 @@ from flowlog.streams.on_error import STOP
 from flowlog.streams.ports import Admin, OutRow
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.topology.connectors import DeclaredSource
-
-QUIET_S: Final = 12.0
-"""A source that finds no file never ends its history. A file without a last newline settles in 10 s."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,19 +29,17 @@ def reread(admin: Admin, source: DeclaredSource) -> Reread:
     run, clock = source_run(admin, source), admin.clock
     held = stable_ranges(admin, admin.partitions([source.name]))
     held_count = sum(1 for _ in read_records(admin, held))
-    rows, gone, news_s = list[OutRow](), set(run.positions), clock.monotonic_s()
+    rows, gone = list[OutRow](), set(run.positions)
     if not gone:
         return Reread(rows, [], held_count)
-    with outside_errors(source), closing(source.source.read(replace(run, positions={}))) as chunks:
+    run = replace(run, positions={}, is_once=True)
+    with outside_errors(source), closing(source.source.read(run)) as chunks:
         for chunk in chunks:
             for bad in chunk.bad_rows if source.on_error == STOP else ():
                 raise ConnectorError(f"source {source.name}: {bad.place}: {bad.error}")
             now_ms = clock.now_ms()
             rows += [_encoded(source, one, now_ms) for one in chunk.records]
             gone -= chunk.positions.keys()
-            news_s = clock.monotonic_s() if chunk.positions else news_s
-            if chunk.ends_history or clock.monotonic_s() > news_s + QUIET_S:
-                break
     return Reread(rows, sorted(gone), held_count)
 
 

@@ -1,0 +1,33 @@
+"""Finds out who has written a partition's records, from the headers of its batches."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from .cluster import Cluster
+from .compaction import fetch_batches
+from .offsets import OffsetRange, Partition
+from .transactions import Filters, TransactionAdmin
+
+
+def transactional_ids(cluster: Cluster, ranges: Mapping[Partition, OffsetRange]) -> set[str]:
+    """Those of the records' producers; "" for one that has none, or that the cluster has forgotten."""
+    producers = {one for part, held in ranges.items() for one in _producers(cluster, part, held)}
+    wanted = tuple(one for one in producers if one is not None)
+    listed = TransactionAdmin(cluster).list_transactions(Filters((), wanted)) if wanted else ()
+    ids: dict[int | None, str] = {one.producer_id: one.transactional_id for one in listed}
+    return {ids.get(one, "") for one in producers}
+
+
+def _producers(cluster: Cluster, part: Partition, held: OffsetRange) -> set[int | None]:
+    """None stands for records outside of transactions, and for those that the leader does not give."""
+    found, offset = set[int | None](), held.start
+    while offset < held.end:
+        batches = list(fetch_batches(cluster, part, offset))
+        if not batches or batches[-1].next_offset <= offset:
+            return {*found, None}
+        for batch in batches:
+            if batch.record_count and not batch.is_control:
+                found.add(batch.producer_id if batch.is_transactional else None)
+        offset = batches[-1].next_offset
+    return found

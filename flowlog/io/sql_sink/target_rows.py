@@ -1,0 +1,28 @@
+"""Looks at all rows of a sink's table, or deletes them, whatever its columns are."""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+
+from flowlog.streams.connectors.protocols import ConnectorError
+
+from .dialect import Target
+
+
+def table_of(target: Target) -> sa.Table:
+    return sa.Table(target.name, sa.MetaData(), schema=target.schema, quote=True)
+
+
+def has_rows(connection: sa.Connection, target: Target) -> bool:
+    query = sa.select(sa.literal(1)).select_from(table_of(target)).limit(1)
+    return connection.scalar(query) is not None
+
+
+def delete_rows(connection: sa.Connection, target: Target) -> None:
+    """Raises ConnectorError if some stay."""
+    connection.execute(table_of(target).delete())
+    if has_rows(connection, target):
+        raise ConnectorError(
+            f"table {target.quoted} still has rows after a DELETE",
+            hint="does row security or a trigger keep them? Empty the table yourself",
+        )
