@@ -106,7 +106,7 @@ def test_after_each_of_twenty_edits_tables_and_sink_equal_those_of_a_fresh_run(c
     assert cafe.dev.end(signal.SIGINT) == 0
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_a_save_recomputes_and_code_that_fails_on_a_record_leaves_the_state(cafe: Cafe) -> None:
     cafe.start()
     first = cafe.caught_up()

@@ -142,7 +142,7 @@ def test_failed_records_and_unreadable_files_are_in_the_summary_and_in_the_exit_
     assert summary["unreadable"] == {"shop-sales": 1}
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_command_prints_a_summary_and_exits_with_0(capsys):
     deliver("a.csv", (1, 1))
     code, output = command(capsys)
@@ -326,7 +326,7 @@ def test_caught_up_gives_up_a_file_that_the_source_cannot_finish(
     assert "which does not read" in caplog.text
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc")
 def test_flights_in_shuffled_files_give_the_answers_of_duckdb(tmp_path):
     flights.write_files(tmp_path, january()[:6_000], files=6, copies=2)

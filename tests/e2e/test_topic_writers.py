@@ -15,6 +15,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 pytestmark = pytest.mark.e2e
 
 
+@pytest.mark.thorough
 def test_each_writer_is_found_also_beyond_the_first_fetch(flowlog_broker):
     settings, topic = ClientSettings(bootstrap=flowlog_broker.bootstrap), f"t{uuid4().hex}"
     admin, expected = admin_of(Cluster(settings)), set()
