@@ -166,7 +166,10 @@ class Fetcher:
         while fetching.expects_response and not is_woken and time.monotonic() < deadline_s:
             is_woken = self.brokers.pump(deadline_s - time.monotonic())
             fetching.receive()
-        return self._collect(partial(self._take_messages, limit))[0]
+        fetched, _ = self._collect(partial(self._take_messages, limit))
+        if any(one.stable_offset > one.fetch_offset for one in self._cursors.values()):
+            fetching.send()  # The rest of a backlog comes while the caller computes.
+        return fetched
 
     def poll_batches(self, timeout_s: float, *, limit_bytes: int = 4 * 2**20) -> Fetched[Batch]:
         """Like `poll`, for whole batches of about `limit_bytes` uncompressed. It needs no codec."""

@@ -91,6 +91,8 @@ class TaskLoop:
         self._follows_clock = any(node.uses_wall_clock for _, node in topology.stores())
         self._last_input_s = links.clock.monotonic_s()
         self._is_trickle = self._is_gathering = False
+        self._was_behind = False
+        """Since the last commit. A backlog looks the same as a pause while its next fetch is under way."""
         self._committed_busy_s = 0.0
         self._next_turn: Task | None = None
         self._has_more_work = False
@@ -140,6 +142,7 @@ class TaskLoop:
         is_behind = count >= BATCH_RECORDS or self._intake.has_stock
         self._timekeeper.polls.note_poll(self._clock.monotonic_s(), is_behind=is_behind)
         self._restorer.has_busy_tasks = is_behind
+        self._was_behind |= is_behind
         self._is_trickle &= not is_behind
         if count:
             self._last_input_s = self._clock.monotonic_s()
@@ -281,7 +284,8 @@ class TaskLoop:
         self._has_more_work |= self._timekeeper.has_waking_task
         self._has_more_work |= any(t.calls.owes_commit and t.calls.may_go_on for t in tasks)
         busy_s, self._committed_busy_s = self._committed_busy_s, self._steps.busy_s
-        self._is_trickle = self._steps.busy_s - busy_s < self._commit_interval_s * TRICKLE_SHARE
+        is_light = self._steps.busy_s - busy_s < self._commit_interval_s * TRICKLE_SHARE
+        self._is_trickle, self._was_behind = is_light and not self._was_behind, False
         self._committer.commit()
 
     def _roll_back(self, error: FlowlogError) -> None:

@@ -43,6 +43,8 @@ def test_a_backlog_and_slow_steps_do_not_wait(start):
     run.step({FIRST: 1}, after_s=1)
     run.step({FIRST: BATCH_RECORDS})
     assert gathered_s(run) is None
+    run.step(after_s=0.2)
+    assert (run.committed[FIRST], gathered_s(run)) == (1 + BATCH_RECORDS, None)
     run.session.loop._steps.busy_s += 0.05
     run.step({FIRST: 1}, after_s=2)
     assert gathered_s(run) is None
