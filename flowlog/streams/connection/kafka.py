@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 import threading
 import time
@@ -20,7 +19,7 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.checks.topics import prepare_declared_topics
 from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
@@ -104,9 +103,10 @@ class KafkaConnection(Connection):
         existing = set(self.cluster.topic_names())
         names = {topic.name for topic in self.topology.external_topics}
         if names - existing:
-            declared = dataclasses.replace(self.topology, internal_topics=())
             try:
-                prepare_topics(admin_of(self.cluster), declared, partitions=partitions)
+                prepare_declared_topics(
+                    admin_of(self.cluster), self.topology, partitions=partitions
+                )
             except ClientError as error:
                 if error.code != NOT_ALLOWED:  # This program may need only the topics that it sees.
                     raise

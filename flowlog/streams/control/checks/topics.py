@@ -41,6 +41,26 @@ def prepare_topics(
         TopologyError: topics that exist with counts or settings that do not fit.
         ClientError: the cluster refuses.
     """
+    existing = prepare_declared_topics(admin, topology, partitions=partitions)
+    names = [topic.name for topic in topology.external_topics]
+    wanted = check_partition_counts(topology, existing)
+    for internal in topology.internal_topics:
+        count = wanted[internal.name]
+        if internal.name not in existing:
+            create(admin, internal.name, count, internal_config(admin, internal))
+        else:
+            _check_settings(admin, internal.name, internal.config)
+    counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
+    _warn_of_ignored_count(topology, counts, partitions)
+    fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
+    warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
+    return counts | topology.matched_counts()
+
+
+def prepare_declared_topics(
+    admin: Admin, topology: Topology, *, partitions: int | None = None
+) -> dict[str, int]:
+    """The part of `prepare_topics` that a client does too. Returns the counts of all existing topics."""
     existing = admin.partition_counts()
     tables = topology.table_topics() | {table.topic.name for table in topology.global_tables}
     streams = set(topology.source_topics()) - topology.table_topics()
@@ -69,18 +89,7 @@ def prepare_topics(
         if topic.name in topology.irreplaceable_topics():
             _check_settings(admin, topic.name, topic.config)
         _warn_of_other_settings(admin, topic.name, topic.config)
-    wanted = check_partition_counts(topology, existing)
-    for internal in topology.internal_topics:
-        count = wanted[internal.name]
-        if internal.name not in existing:
-            create(admin, internal.name, count, internal_config(admin, internal))
-        else:
-            _check_settings(admin, internal.name, internal.config)
-    counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
-    _warn_of_ignored_count(topology, counts, partitions)
-    fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
-    warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
-    return counts | topology.matched_counts()
+    return existing
 
 
 def internal_config(admin: Admin, topic: InternalTopic) -> Mapping[str, str]:
