@@ -108,6 +108,12 @@ def each_broker(request):
     return request.getfixturevalue(request.param)
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _own_state_folder(tmp_path_factory):
+    """`flowlog dev` and `flowlog run` keep records there."""
+    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+
+
 @pytest.fixture(autouse=True)
 def _keep_log_level():
     """A command that runs in this process sets the level, and later tests would see its lines."""

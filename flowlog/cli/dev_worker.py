@@ -10,7 +10,7 @@ from concurrent.futures import wait
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.background import in_background
 from flowlog.base.text_values import plural
@@ -25,6 +25,7 @@ from flowlog.streams.control.commands.recompute.recompute import (
 from flowlog.streams.control.commands.recompute.recompute_plan import (
     RecomputePlan,
     listed,
+    repeated_calls,
     sinks_of,
 )
 from flowlog.streams.ports import Admin
@@ -33,7 +34,11 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .apps import load_app_with_login
+from .dev_targets import DevTargets
 from .progress import progress
+
+if TYPE_CHECKING:
+    from flowlog.running.trial import Trial
 
 POLL_S: Final = 0.25
 REPORT_S: Final = 2.0
@@ -42,8 +47,10 @@ _AFTER_FAILURE: Final = "Nothing was recomputed. To run this code on new records
 _IS_HELD: Final = re.compile(r"\block(ed)?\b|in use|temporarily unavailable", re.IGNORECASE)
 
 
-def prepare_worker(link: DevLink, target: str, own: WorkerSettings) -> Any | None:
-    """Return the app if this process is to run its worker; None after a recompute.
+def prepare_worker(
+    link: DevLink, target: str, own: WorkerSettings
+) -> tuple[Any, DevTargets] | None:
+    """Return the app and its targets if this process is to run the worker; None after a trial.
 
     Raises:
         FlowlogError: the code fails, or does not fit the state that is kept.
@@ -58,18 +65,32 @@ def prepare_worker(link: DevLink, target: str, own: WorkerSettings) -> Any | Non
     admin, state_dir = admin_of(options.current().cluster()), Path(own.state_dir or "")
     if link.role == "follow":
         _warm_up(app, admin)
-    else:
-        recompute = Recompute(
-            admin, app.topology(), record_dir=link.record_dir, state_dir=state_dir
-        )
-        decision = _decide(link, recompute)
-        if decision.action == "recompute":
-            _recompute(link, app, admin, recompute, decision, started_s)
-            return None
-        link.request("stop")
-        recompute.apply(decision)
+        link.request("run")
+        return app, DevTargets(link, app, admin)
+    targets = DevTargets(link, app, admin)
+    recompute = Recompute(
+        admin,
+        app.topology(),
+        record_dir=link.record_dir,
+        state_dir=state_dir,
+        earlier_ids=targets.earlier.ids,
+    )
+    decision = _decide(link, recompute)
+    if decision.action == "recompute":
+        _recompute(link, app, admin, recompute, decision, started_s)
+        return None
+    is_tried = (
+        link.role == "save" and decision.plan is not None and not repeated_calls(app.topology())
+    )
+    if is_tried:
+        _try(link, app, admin, decision)
+    link.request("stop")
+    recompute.apply(decision)
+    if is_tried:
+        link.request("start")
+        return None
     link.request("run")
-    return app
+    return app, targets
 
 
 def _warm_up(app: Any, admin: Admin) -> None:
@@ -112,26 +133,35 @@ def _recompute(
     assert plan is not None, "a recompute has a plan"
     if plan.risks:  # The time of the question does not count.
         started_s = time.monotonic()
+    trial = _try(link, app, admin, decision)
+    link.request("stop")
+    recompute.apply(decision)
+    link.request("start", "the state is deleted, and the app computes it again")
+    _watch(link, app, admin, trial.record_count, {x: len(one.rows) for x, one in rereads.items()})
+    duration_s = time.monotonic() - started_s
+    line = summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
+    if trial.failed_count:
+        line += f"; {plural(trial.failed_count, 'record')} failed"
+    link.request("say", line)
+    for note in plan.notes:
+        link.request("say", f"warning: {note}")
+
+
+def _try(link: DevLink, app: Any, admin: Admin, decision: Decision) -> Trial:
+    """Raises FlowlogError if the code fails. Afterwards, only the follower may run the worker."""
+    assert decision.plan is not None, "the plan names the input"
     link.request("trial")
     from flowlog.running.trial import Trial
 
-    trial = Trial(app, admin, plan.inputs, {name: one.rows for name, one in rereads.items()})
+    rows = {name: one.rows for name, one in (decision.rereads or {}).items()}
+    trial = Trial(app, admin, decision.plan.inputs, rows)
     try:
         with progress("trying the new code", lambda: trial.record_count, None):
             trial.run()
     except FlowlogError as error:
         error.hint = ". ".join(filter(None, (error.hint, _AFTER_FAILURE)))
         raise
-    link.request("stop")
-    recompute.apply(decision)
-    link.request("start")
-    _watch(link, app, admin, trial.record_count, {x: len(one.rows) for x, one in rereads.items()})
-    duration_s = time.monotonic() - started_s
-    link.request(
-        "say", summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
-    )
-    for note in plan.notes:
-        link.request("say", f"warning: {note}")
+    return trial
 
 
 def summary(

@@ -74,6 +74,7 @@ def _print(chosen: options.Options, summary: RunSummary) -> None:
     sections = [render(chosen.output or "table", _COLUMNS, rows)]
     if chosen.output != "csv":
         lines = [f"Lost: {one}." for one in summary.losses]
+        lines += [f"Replaced the rows of an earlier run in {one}." for one in summary.replaced]
         if not summary.is_complete:
             lines.append("The results lack some of the input; the warnings above say why.")
         is_closed = summary.has_closed_windows

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -102,17 +103,18 @@ def command(
 def _run_one(app: str, own: WorkerSettings) -> int:
     settings = options.current().settings()
     if (link := DevLink.from_environment()) is None:
-        loaded = load_app(app)
+        loaded, targets = load_app(app), None
     else:
         from .dev_worker import prepare_worker
 
-        if (loaded := prepare_worker(link, app, own)) is None:
+        if (prepared := prepare_worker(link, app, own)) is None:
             return ExitCode.OK
+        loaded, targets = prepared
     from flowlog.base.own_process import stop_event
     from flowlog.running.workers import new_worker
 
     worker = new_worker(loaded, settings, own)
-    with stop_event() as stop:
+    with stop_event() as stop, targets.beside(worker) if targets else nullcontext():
         worker.run(stop)
     return ExitCode.OK
 

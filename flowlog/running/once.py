@@ -8,7 +8,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from math import inf
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Any, Final
 from flowlog.base.background import in_background
 from flowlog.base.text_files import data_path
 from flowlog.broker.embedded import Broker
+from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import BOOTSTRAP_NAMES, resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
@@ -31,9 +32,11 @@ from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.worker import Worker
 from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.direct.transport import admin_of
 
+from .earlier_rows import EarlierRows
 from .summary import RunSummary
-from .whole_input import WholeInputApp, check_targets, clear_targets
+from .whole_input import WholeInputApp, check_targets
 from .workers import new_worker, uses_cluster
 
 log: Final = logging.getLogger("flowlog.run")
@@ -82,7 +85,9 @@ class Run:
         self._app = WholeInputApp(app) if self._is_whole else app
         self._sinks = [one for one in app.topology().connectors if isinstance(one, DeclaredSink)]
         self._cluster, self._own, self._data_dir = cluster, own, data_dir
+        self._topology = app.topology()
         self._worker: Worker | None = None
+        self._replaced: tuple[str, ...] = ()
 
     def read_count(self) -> int:
         """How many records the sources have read so far. Any thread may ask."""
@@ -106,19 +111,30 @@ class Run:
             worker = self._worker = new_worker(self._app, settings, replace(own, http=None))
             if self._is_whole:
                 check_targets(self._sinks, _most_partitions(self._app))
-            clear_targets(
-                self._sinks, log_level=logging.INFO if self._is_whole else logging.WARNING
-            )
+            earlier = self._earlier_rows(settings)
+            if earlier.sinks:
+                worker.connectors.hold_sinks()
             worker.connectors.end_sources()
-            ending = in_background(lambda: self._end(worker, settings, stop), "flowlog-run")
+            ending = in_background(
+                lambda: self._end(worker, settings, earlier, stop), "flowlog-run"
+            )
             try:
                 worker.run(stop, owns_process=owns_process)
             finally:
                 stop.set()
                 ending.exception()
+                with suppress(FlowlogError):
+                    earlier.remember()
             if not ending.result():
                 raise KeyboardInterrupt
         return self._summary(worker, noted_losses() - losses)
+
+    def _earlier_rows(self, settings: ClientSettings) -> EarlierRows:
+        records = None if self._data_dir is None else data_path(self._data_dir) / "code"
+        admin = admin_of(Cluster(settings))
+        earlier = EarlierRows(admin, self._topology, records, is_whole=self._is_whole)
+        earlier.plan_run()
+        return earlier
 
     @contextmanager
     def _place(self) -> Iterator[tuple[ClientSettings, WorkerSettings]]:
@@ -137,7 +153,9 @@ class Run:
             settings = ClientSettings(bootstrap=broker.bootstrap)
             yield settings, replace(self._own, state_dir=str(folder / "state"))
 
-    def _end(self, worker: Worker, settings: ClientSettings, stop: threading.Event) -> bool:
+    def _end(
+        self, worker: Worker, settings: ClientSettings, earlier: EarlierRows, stop: threading.Event
+    ) -> bool:
         """Stop the worker when all is done; False if it has stopped before."""
         try:
             watch = _Watch(worker, stop)
@@ -150,6 +168,10 @@ class Run:
                 return False
             with closing(KafkaConnection(self._app, settings)) as connection:
                 _catch_up(connection, worker, watch, sinks=False)
+                if stop.is_set():
+                    return False
+                self._replaced = tuple(earlier.replace())
+                worker.connectors.release_sinks()
                 worker.connectors.flush_sinks()
                 _catch_up(connection, worker, watch, sinks=True)
             return not stop.is_set()
@@ -181,6 +203,7 @@ class Run:
             unreadable={one.name: one.unreadable for one in statuses if one.unreadable},
             dropped=dict(+by_step("dropped")),
             losses=tuple(MEANINGS[kind] for kind in losses),
+            replaced=self._replaced,
             has_closed_windows=self._is_whole,
         )
 

@@ -17,6 +17,7 @@ class RunSummary:
     unreadable: the files that a source has had to leave out, or a part of which is damaged.
     dropped: left out for lack of a key or a value. That is no problem by itself.
     losses: sentences on data that was lost in other ways.
+    replaced: the sinks' targets in which it has replaced the rows of an earlier run.
     has_closed_windows: false with a data folder or a cluster.
     """
 
@@ -27,6 +28,7 @@ class RunSummary:
     unreadable: Mapping[str, int]
     dropped: Mapping[str, int]
     losses: tuple[str, ...]
+    replaced: tuple[str, ...] = ()
     has_closed_windows: bool
 
     @property

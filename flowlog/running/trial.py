@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import logging
 import os
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout
 
 from flowlog.base.own_process import rare_garbage_collection
 from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
+from flowlog.errors import FlowlogError
 from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.ports import Admin, OutRow
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
+from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.topology.history import history_topics
 
@@ -31,9 +34,11 @@ class Trial:
         self._ranges = stable_ranges(admin, admin.partitions(topics))
         self.record_count = 0
         """How many records it has copied so far."""
+        self.failed_count = 0
+        """How many records `on_error` has skipped, or made dead letters."""
 
     def run(self) -> None:
-        """Raises what would stop a worker, such as `ProcessingError`."""
+        """Raises what would stop a worker, such as `ProcessingError`; also if a step fails on every record."""
         topology = self._app.topology()
         count = max((part.number + 1 for part in self._ranges), default=self._app.partitions or 1)
         with _silence(), rare_garbage_collection():
@@ -48,9 +53,26 @@ class Trial:
                 worker.session.steps.pace = Pace()
                 worker.detect_backlogs()
                 worker.run()
+                self._check_failures(worker.counters)
             finally:
                 worker.crash()
                 self._app.set_query_service(None)
+
+    def _check_failures(self, counters: Counters) -> None:
+        """`on_error` is for bad records, and would hide a typo."""
+        got, failed = Counter[str](), Counter[str]()
+        for task in counters.snapshot().values():
+            for name, step in task.steps.items():
+                got[name] += step.records or task.topics.get(name, 0)
+                failed[name] += step.skipped + step.dead_letters
+        self.failed_count = failed.total()
+        for last in counters.last_errors():
+            if 0 < got[last.step] <= failed[last.step]:
+                raise FlowlogError(
+                    f"{self._app.topology().app}/{last.step} fails on every record: {last.error}",
+                    code="PROCESSING_FAILED",
+                    hint=last.place and f"raised at {last.place}",
+                )
 
     def _copy_input(self, worker: LockstepWorker) -> None:
         for part, held in self._ranges.items():

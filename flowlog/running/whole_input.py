@@ -32,9 +32,8 @@ from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.run")
 
-_TOPIC_ID: Final = "whole-input"
+WHOLE_INPUT: Final = "whole-input"
 """It stands for the topic's id in a sink's id, which the targets store."""
-_HAS_OTHER_ROWS: Final = "has rows that no earlier run of this kind has written"
 _KEEP_STATE: Final = "give the run a data folder (--data DIR), so that it writes only what is new"
 
 
@@ -71,7 +70,7 @@ class _FixedIdSink:
 
 def _with_fixed_ids(topology: Topology) -> Topology:
     connectors = (
-        replace(one, sink=_FixedIdSink(one.sink, _run_of(one).id))
+        replace(one, sink=_FixedIdSink(one.sink, whole_input_run(one).id))
         if isinstance(one, DeclaredSink)
         else one
         for one in topology.connectors
@@ -109,56 +108,23 @@ def _check_input(topology: Topology) -> None:
 
 
 def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
-    """Raises StateError unless a run of the whole input would leave each row in the targets once."""
-    run_ids = [_run_of(one).id for one in sinks]
-    for one in sinks:
-        with outside_errors(one):
-            reason = _obstacle(one, run_ids, partition_count)
-        if reason:
-            raise StateError(
-                f"sink {one.name} could write rows twice: {one.info.description} {reason}",
-                code="TARGET_NOT_EMPTY",
-                hint=f"write to a new target, or {_KEEP_STATE}",
-            )
-
-
-def _obstacle(sink: DeclaredSink, run_ids: Sequence[str], partition_count: int) -> str:
-    if isinstance(sink.sink, ClearableSink):
-        target = sink.sink.describe_target(_run_of(sink), run_ids)
-        return _HAS_OTHER_ROWS if target.has_other_rows else ""
-    with sink.sink.open(_run_of(sink, partition_count)) as writer:
-        offsets = writer.stored_offsets()
-    if offsets is None:
-        return "cannot tell what an earlier run has written"
-    return "has the rows of an earlier run, which it cannot replace" if offsets else ""
-
-
-def clear_targets(sinks: Sequence[DeclaredSink], *, log_level: int) -> None:
-    """Delete what runs of the whole input have written. The run that follows writes it again.
-
-    Raises:
-        StateError: those rows cannot be told from others. Nothing has been deleted.
-    """
-    run_ids, written = [_run_of(one).id for one in sinks], []
-    for one in sinks:
-        if not isinstance(one.sink, ClearableSink):
+    """Raises StateError if a sink that cannot replace its rows could write them twice."""
+    for one in (one for one in sinks if not isinstance(one.sink, ClearableSink)):
+        with outside_errors(one), one.sink.open(whole_input_run(one, partition_count)) as writer:
+            offsets = writer.stored_offsets()
+        if offsets is None:
+            reason, hint = "cannot tell what an earlier run has written", _KEEP_STATE
+        elif offsets:
+            reason = "has the rows of an earlier run, which it cannot replace"
+            hint = f"write to a new target. To use that one more than once, also {_KEEP_STATE}"
+        else:
             continue
-        with outside_errors(one):
-            target = one.sink.describe_target(_run_of(one), run_ids)
-        if target.has_own_offsets and target.loses_other_rows:
-            raise StateError(
-                f"sink {one.name} could write rows twice: {one.info.description} has the rows of a"
-                " run that kept no data, among rows from elsewhere",
-                code="TARGET_NOT_EMPTY",
-                hint="write to a new target",
-            )
-        if target.has_own_offsets:
-            written.append((one, one.sink))
-    for one, sink in written:
-        with outside_errors(one):
-            sink.clear_target(_run_of(one), run_ids, may_drop=False)
-        log.log(log_level, "deleted the rows of an earlier run in %s", one.info.description)
+        raise StateError(
+            f"sink {one.name} could write rows twice: {one.info.description} {reason}",
+            code="TARGET_NOT_EMPTY",
+            hint=hint,
+        )
 
 
-def _run_of(sink: DeclaredSink, partition_count: int = 0) -> SinkRun:
-    return run_of(sink, _TOPIC_ID, range(partition_count))
+def whole_input_run(sink: DeclaredSink, partition_count: int = 0) -> SinkRun:
+    return run_of(sink, WHOLE_INPUT, range(partition_count))

@@ -3,6 +3,7 @@
 import gzip
 import json
 import os
+import shutil
 import signal
 import sqlite3
 import subprocess
@@ -23,7 +24,6 @@ from flowlog.cli.main import main
 from flowlog.demo.flight_data import january
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.running import once
-from flowlog.running.whole_input import clear_targets
 from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import ProcessingError, StateError
 from tests.docs.blocks import blocks
@@ -107,7 +107,7 @@ def test_a_data_folder_gets_what_is_new_leaves_windows_open_and_counts_late_reco
     assert (totals(), sql("select sum(amount) from sales")) == ([2, 5], [31])
     assert (summary.read, summary.late) == ({"shop-sales": 3}, {"days": 1})
     assert not summary.is_complete
-    with pytest.raises(StateError, match="no earlier run of this kind"):
+    with pytest.raises(StateError, match="may have written with other data"):
         shop().run_once()
     assert totals() == [2, 5]
 
@@ -152,10 +152,49 @@ def test_the_command_prints_a_summary_and_exits_with_0(capsys):
 
 
 @pytest.mark.thorough
-def test_a_step_that_stops_the_worker_ends_the_run():
-    deliver("a.csv", (1, 0))
+def test_a_step_that_stops_the_worker_ends_the_run_and_leaves_the_last_results(capsys):
+    deliver("a.csv", (1, 1))
+    assert shop().run_once().replaced == ()
+    deliver("a.csv", (1, 2), (1, 0))
     with pytest.raises(ProcessingError, match="ZeroDivisionError"):
         shop().run_once()
+    assert (totals(), sql("select amount from sales")) == ([1], [1])
+    deliver("a.csv", (1, 2))
+    _, output = command(capsys)
+    assert "Replaced the rows of an earlier run in sales in sqlite:///shop.db." in output.out
+    assert (totals(), sql("select amount from sales")) == ([2], [2])
+
+
+@pytest.mark.thorough
+def test_new_data_replaces_the_rows_of_deleted_data_unless_that_would_lose_some():
+    deliver("a.csv", (1, 1))
+    deliver("b.csv", (2, 2))
+    shop().run_once(data_dir="data")
+    with pytest.raises(StateError, match="may have written with other data"):
+        shop().run_once(data_dir="other")
+    shutil.rmtree("data")
+    assert len(shop().run_once(data_dir="data").replaced) == 3
+    assert (totals(), sql("select amount from sales")) == ([1], [1, 2])
+    shutil.rmtree("data")
+    Path("in/a.csv").unlink()
+    with pytest.raises(StateError, match=r"would lose the rows of .*a\.csv"):
+        shop().run_once(data_dir="data")
+    assert (totals(), sql("select amount from sales")) == ([1], [1, 2])
+
+
+@pytest.mark.thorough
+def test_a_client_creates_the_declared_topics_of_an_app_that_joins_behind_by(flowlog_broker):
+    name = f"shop-{uuid.uuid4().hex[:8]}"
+    app = fl.App(name)
+    sales = app.topic(f"{name}-sales", value=Sale).by(lambda sale: sale.shop, name="by-shop")
+
+    @app.join(sales, app.table(app.topic(f"{name}-cities", value=str)))
+    def cities(sale: Sale, city: str) -> str:
+        return city
+
+    cities.count(name="counts")
+    with app.connect(flowlog_broker.bootstrap) as client:
+        assert client._connection.identity(f"{name}-cities").partition_count
 
 
 @pytest.mark.thorough
@@ -167,6 +206,7 @@ def test_rows_of_others_are_never_deleted():
     assert sql("select amount from sales") == [7]
 
 
+@pytest.mark.thorough
 def test_a_run_with_data_is_refused_if_an_earlier_runs_rows_are_among_those_of_others():
     sinks = [one for one in shop().topology().connectors if one.name == "sales-sql"]
     for sink_id in "shop/sales-sql/whole-input", "other/sink/1":
@@ -174,7 +214,7 @@ def test_a_run_with_data_is_refused_if_an_earlier_runs_rows_are_among_those_of_o
             row = fl.io.SinkRow("north", Sale(datetime.now(UTC), "north", 1), 0, 0, ())
             writer.write(fl.io.SinkBatch(0, [row], None, 1))
     with pytest.raises(StateError, match="among rows from elsewhere"):
-        clear_targets(sinks, log_level=0)
+        shop().run_once(data_dir="data")
     assert sql("select amount from sales") == [1, 1]
 
 

@@ -25,7 +25,7 @@ Request = Literal["ask", "say", "trial", "stop", "start", "run", "busy"]
 ask: put this question to the user. say: print this line.
 trial: it tries the code, so import it in another process meanwhile.
 stop: stop the earlier worker. From now on, the child must not be interrupted by a save.
-start: the state is deleted, so let that other process run the worker.
+start: let that other process run the worker. If it cannot, print this line in place of a summary.
 run: it is going to run the worker itself. A follower sends this first, and waits for its turn.
 busy: the import has failed, perhaps because the earlier worker holds a port or a lock.
 """

@@ -73,6 +73,7 @@ class Reloader:
         self._role: Role = "start"
         self._is_asking = self._is_deleting = self._has_later_save = False
         self._is_follower_waiting = False
+        self._unwatched_line = ""
         self._is_watching = False
         """Whether the candidate only waits for the follower to catch up."""
 
@@ -151,10 +152,9 @@ class Reloader:
                 session.stop_worker()
                 self.load(self._role)
                 return
-            case "start" if self._follower is None:
-                self._start_alone()
             case "start":
-                self._start_follower()
+                self._unwatched_line = request.text
+                (self._start_alone if self._follower is None else self._start_follower)()
             case "run":
                 session.worker, self._candidate, self._is_deleting = child, None, False
         child.answer(answer)
@@ -172,7 +172,8 @@ class Reloader:
         self._give_up()
         self._session.stop_worker()
         self._session.start_worker(self._app)
-        self._say("the state is deleted, and the app computes it again")
+        if self._unwatched_line:
+            self._say(self._unwatched_line)
 
     def _give_up(self) -> None:
         """Neither has anything to save, and a trial may be caught in the user's endless loop."""

@@ -130,6 +130,7 @@ class _ParquetSink:
                 has_own_offsets=any(has_commits(store, one) for one in own_ids),
                 has_other_rows=has_other_files(store, own_ids),
                 keeps_other_rows=True,
+                may_repeat_rows=has_other_files(store, own_ids, of_sinks=True),
             )
 
     def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:

@@ -13,6 +13,7 @@ TOKEN is random, and ends with a dot and the batch's checksum, except in release
 from __future__ import annotations
 
 import hashlib
+import re
 import uuid
 from collections.abc import Iterable
 from typing import Final
@@ -20,6 +21,7 @@ from typing import Final
 from flowlog.base.object_store import ObjectStore
 
 STATE_FOLDER: Final = "_flowlog"
+_SINK_FILE: Final = re.compile(r"part-[0-9a-f]{16}-\d+-\d{20}-")
 _KEPT_COMMITS: Final = 3
 """A listing may miss both a commit that is being added and one that is being deleted."""
 
@@ -94,10 +96,14 @@ def has_commits(store: ObjectStore, sink_id: str) -> bool:
     return _short_id(sink_id) in store.sizes(STATE_FOLDER)
 
 
-def has_other_files(store: ObjectStore, sink_ids: Iterable[str]) -> bool:
-    """Whether the folder has Parquet files that none of these sinks has written."""
+def has_other_files(store: ObjectStore, sink_ids: Iterable[str], *, of_sinks: bool = False) -> bool:
+    """Whether the folder has Parquet files that none of these sinks has written.
+
+    `of_sinks`: count only those that are named like a sink's.
+    """
     own = tuple(f"part-{_short_id(one)}-" for one in sink_ids)
-    return any(one.endswith(".parquet") and not one.startswith(own) for one in store.sizes(""))
+    others = (x for x in store.sizes("") if x.endswith(".parquet") and not x.startswith(own))
+    return any(not of_sinks or _SINK_FILE.match(one) for one in others)
 
 
 def delete_files(store: ObjectStore, sink_id: str) -> bool:

@@ -81,8 +81,11 @@ class SqlInspection:
             ids = offsets.sinks() - {FORMAT_MARK} if exists(connection, offsets.table) else set()
             apps = {one.partition("/")[0] for one in {*ids, self.sink_id} - {REMOVED_MARK}}
             is_filled = has_table and has_rows(connection, self.target)
+            app = self.sink_id.partition("/")[0]
+            is_earlier = any(one.startswith(f"{app}/") for one in ids - set(own_ids))
             return TargetFacts(
                 is_local=self.url.is_local,
+                may_repeat_rows=is_filled and is_earlier and not self.target.is_keyed,
                 has_own_offsets=not ids.isdisjoint(own_ids),
                 has_other_rows=is_filled and not (ids and ids <= set(own_ids)),
                 is_shared=has_table

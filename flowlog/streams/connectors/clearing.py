@@ -17,6 +17,7 @@ class TargetFacts:
     has_own_offsets: a sink with one of the own ids has written it.
     has_other_rows: it has rows that may come from elsewhere.
     keeps_other_rows: clearing leaves those.
+    may_repeat_rows: it appends, and the app may have written some of those rows under other ids.
     is_shared: another app writes it, or other data refers to its rows.
     """
 
@@ -24,6 +25,7 @@ class TargetFacts:
     has_own_offsets: bool = False
     has_other_rows: bool = False
     keeps_other_rows: bool = False
+    may_repeat_rows: bool = False
     is_shared: bool = False
 
     @property

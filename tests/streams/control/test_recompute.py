@@ -6,11 +6,15 @@ import importlib
 import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from flowlog.cli import dev_worker
+from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.running.trial import Trial
@@ -127,7 +131,8 @@ class Dev:
         recompute = Recompute(self.admin, module.app.topology(), record_dir=self.folder)
         self.decision = decision = recompute.decide(ask, is_save=is_save)
         if decision.action == "recompute":
-            Trial(module.app, self.admin, decision.plan.inputs, {}).run()
+            self.trial = Trial(module.app, self.admin, decision.plan.inputs, {})
+            self.trial.run()
         self.worker.crash()
         recompute.apply(decision)
         if decision.action == "recompute":
@@ -227,6 +232,17 @@ def test_code_that_fails_on_a_record_changes_nothing(dev: Dev) -> None:
     assert dev.save(SHOP) == "restart"
 
 
+@pytest.mark.parametrize("policy", ["fl.dlq()", '"skip"'])
+def test_on_error_hides_no_step_that_fails_on_every_record(dev: Dev, policy: str) -> None:
+    code = SHOP.replace('"shop"', f'"shop", on_error={policy}')
+    dev.start(code)
+    with pytest.raises(FlowlogError, match="shop/spent fails on every record: AttributeError"):
+        dev.save(code.replace("total + cents", "total + cents.typo"))
+    assert dev.rows() == {"ada": 101, "bob": 10}
+    assert dev.save(code.replace("total + cents", "total + 1 // (cents - 100)")) == "recompute"
+    assert dev.trial.failed_count == 1
+
+
 def test_dead_letters_of_records_that_are_read_again_are_dropped(dev: Dev) -> None:
     code = SHOP.replace('"shop"', '"shop", on_error=fl.dlq()')
     dev.start(code.replace("total + cents", "total + cents + 0 // (cents - 10)"))
@@ -291,6 +307,25 @@ def test_expired_input_needs_a_yes_and_a_no_is_remembered_until_the_next_edit(de
     assert dev.risks
     assert dev.save(SHOP, agrees=True) == "recompute", "the other code may have run meanwhile"
     assert dev.rows() == {"ada": 100, "bob": 10}
+
+
+def test_code_is_tried_also_if_the_state_is_kept(dev: Dev, monkeypatch) -> None:
+    def save(code: str) -> list[str]:
+        requests: list[str] = []
+        link = SimpleNamespace(role="save", record_dir=dev.folder)
+        link.request = lambda kind, text="": requests.append(kind) or "nobody"
+        monkeypatch.setattr(dev_worker, "load_app_with_login", lambda _: dev.load(code).app)
+        with suppress(ProcessingError):
+            assert dev_worker.prepare_worker(link, "shop.py", WorkerSettings()) is None
+        return requests
+
+    dev.start(SHOP)
+    dev.expire_first_order()
+    monkeypatch.setattr(dev_worker, "options", Mock())
+    monkeypatch.setattr(dev_worker, "progress", lambda *_: nullcontext())
+    monkeypatch.setattr(dev_worker, "admin_of", lambda _: dev.admin)
+    assert save(SHOP.replace("total + cents", "total + cents.typo")) == ["ask", "say", "trial"]
+    assert save(DOUBLED) == ["ask", "say", "trial", "stop", "start"]
 
 
 def test_expired_input_of_a_step_without_state_needs_a_yes_too(dev: Dev) -> None:

@@ -37,6 +37,7 @@ ASKED_PAUSE_MAX_S: Final = 3_600.0
 RECOVERED_S: Final = 60.0
 """A connector that has run for so long without an error has recovered, even if it is idle."""
 CLOSE_WAIT_S: Final = 10.0
+HELD_POLL_S: Final = 0.1
 _ERROR_CHARACTERS: Final = 500
 _BUGS: Final = (
     ArithmeticError,
@@ -96,6 +97,16 @@ class Connectors:
         sources = (one for one in self._loops if one.is_once and one.status.kind == "source")
         return any(one.status.state != "finished" for one in sources)
 
+    def hold_sinks(self) -> None:
+        """Before they start: have the sinks open no target until `release_sinks`."""
+        for loop in self._loops:
+            loop.is_held = loop.status.kind == "sink"
+
+    def release_sinks(self) -> None:
+        """Any thread may call it."""
+        for loop in self._loops:
+            loop.is_held = False
+
     def flush_sinks(self) -> None:
         """From now on the sinks wait for no full batch. Any thread may call it."""
         self._is_flushing = True
@@ -128,7 +139,7 @@ class _ConnectorLoop:
         info = connector.info if isinstance(connector, DeclaredSource) else None
         self.endpoint = Endpoint(info, connector.topic.name)
         self.hurry = threading.Event()
-        self.is_once = False
+        self.is_once = self.is_held = False
         self._connector = connector
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
         self._first_failure = 0.0, -1
@@ -179,6 +190,8 @@ class _ConnectorLoop:
         connector, status = self._connector, self.status
         if status.state == "retrying":
             yield from turn.pause(self._pause_s)
+        while self.is_held and not turn.is_over:
+            yield from turn.pause(HELD_POLL_S)
         if turn.is_over:
             return
         if turn.seat is not None and not turn.seat.partitions:

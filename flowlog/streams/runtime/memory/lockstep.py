@@ -27,6 +27,7 @@ from flowlog.streams.runtime.jobs.job import InputEnd
 from flowlog.streams.runtime.lockstep_loop import LockstepLoop
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.session import Session, SessionOptions
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.pace import OneByOne
@@ -105,6 +106,8 @@ class LockstepWorker:
         self.global_rows = GlobalRows(topology.global_tables)
         self.tables = LocalTables(self)
         self.input_end = InputEnd()
+        self.counters = Counters()
+        """Those of the last session."""
         self._app = _App(topology.app, topology, partitions)
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
         self._transport = _Transport(self.cluster)
@@ -172,6 +175,7 @@ class LockstepWorker:
             open_calls=lambda _: SteppedCalls(self._transport.machine),
             input_end=self.input_end,
         )
+        self.counters = options.counters
         session = self.session = Session(self._app, self._transport, options, threading.Event())
         self.topology, self.global_rows = session.topology, session.global_rows
         self._take_tasks(session)

@@ -72,9 +72,18 @@ class Recompute:
     """One look at edited code. Nothing changes before `apply`, so the earlier code may still run."""
 
     def __init__(
-        self, admin: Admin, code: Topology, *, record_dir: Path, state_dir: Path | None = None
+        self,
+        admin: Admin,
+        code: Topology,
+        *,
+        record_dir: Path,
+        state_dir: Path | None = None,
+        earlier_ids: Collection[str] = (),
     ) -> None:
-        """Raises ClientError if the cluster is away, and ConnectorError if a sink's target is."""
+        """Raises ClientError if the cluster is away, and ConnectorError if a sink's target is.
+
+        `earlier_ids`: those of the sinks of earlier data, whose rows count as the app's own.
+        """
         digests = step_digests(code)
         self._admin, self._state_dir = admin, state_dir
         self._topology = topology = with_current_matches(admin, as_placed(admin, code))
@@ -87,7 +96,7 @@ class Recompute:
         topics = {**record.sinks, **{one.name: one.topic.name for one in sinks_of(topology)}}
         ids = ids_of(admin, set(topics.values()) & admin.partition_counts().keys())
         now = (sink_id(name, sink, ids[topic]) for sink, topic in topics.items() if topic in ids)
-        self._sink_ids = tuple(sorted({*record.sink_ids, *now}))
+        self._sink_ids = tuple(sorted({*record.sink_ids, *earlier_ids, *now}))
         record = structs.replace(record, outputs=self._with_new_outputs(record.outputs))
         self.edit = Edit(
             topology, digests, record, survey_change(admin, topology), {}, self._sink_ids
@@ -115,7 +124,7 @@ class Recompute:
         if plan.risks and edit.may_keep_state:
             return Decision("restart")
         if plan.risks and not agrees(edit.reason, plan.risks):
-            return Decision("keep", edit.reason, plan)
+            return Decision("keep", edit.reason, plan, facts.rereads)
         refuse_unsent_commands(self._live, facts.reset.letters, "reset")
         return Decision("recompute", edit.reason, plan, facts.rereads)
 

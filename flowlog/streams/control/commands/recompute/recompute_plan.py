@@ -212,6 +212,11 @@ def rewritten_topics(topology: Topology) -> set[str]:
     return {one for one in again - once if one is not None}
 
 
+def repeated_calls(topology: Topology) -> Sequence[str]:
+    """The steps that would call other systems again for old input."""
+    return calling_steps(topology, {x for x in all_steps(topology) if skips_old_events(x)})
+
+
 def listed(names: Sequence[str], most: int = 3) -> str:
     """As in "a, b and c", or "a, b and 2 more"."""
     if len(names) > most:
@@ -289,7 +294,7 @@ def _repeats(
     facts: RecomputeFacts, topics: Collection[str | None], sinks: Sequence[DeclaredSink]
 ) -> Iterator[str]:
     topology = facts.edit.topology
-    if steps := calling_steps(topology, {x for x in all_steps(topology) if skips_old_events(x)}):
+    if steps := repeated_calls(topology):
         yield f"make the calls of {listed(steps)} again, once in a trial and once for the results"
     for sink in sinks:
         yield f"write all results to {sink.info.description} again"

@@ -1,0 +1,234 @@
+"""Finds and replaces the rows that `flowlog dev` or `flowlog run` has written with data that is gone.
+
+New data reads the sources again, so a sink that appends would write those rows twice. They are deleted only
+once the steps have processed the input, so code that fails leaves them. The sinks wait until then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from msgspec import structs
+
+from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
+from flowlog.streams.connectors.protocols import ListedSource
+from flowlog.streams.control.commands.recompute.recompute_plan import listed, sinks_of
+from flowlog.streams.control.creating import ids_of
+from flowlog.streams.control.resources.connector_runs import (
+    outside_errors,
+    own_positions,
+    stored_positions,
+)
+from flowlog.streams.control.resources.sink_starts import run_of, sink_id
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.topology import Topology
+
+from .whole_input import WHOLE_INPUT, whole_input_run
+from .writer_records import WriterRecord, WriterRecords, blank_record
+
+_NEW_TARGET: Final = (
+    "write to a new table or folder. If a run with --data has written the rows, and its folder"
+    " still exists, name that folder"
+)
+
+
+class EarlierRows:
+    """Call one of the `plan` methods first.
+
+    ids: of the sinks whose rows are to be replaced.
+    sinks: those whose targets have these rows.
+    """
+
+    def __init__(
+        self, admin: Admin, topology: Topology, record_dir: Path | None, *, is_whole: bool = False
+    ) -> None:
+        """`record_dir`: in the data folder; None on a cluster, or for a run of the whole input."""
+        self.ids: set[str] = set()
+        self.sinks: list[DeclaredSink] = []
+        self._admin, self._topology, self._is_whole = admin, topology, is_whole
+        self._all_sinks = sinks_of(topology)
+        self._sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
+        self._records = WriterRecords(next((one.app for one in self._all_sinks), topology.app))
+        self._others = self._records.read()
+        self._own = WriterRecord(WHOLE_INPUT) if is_whole else None
+        self._waiting_file = record_dir and record_dir / f"{topology.app}.replacing"
+        if record_dir is not None:
+            blank = blank_record(record_dir)
+            known = self._others.pop(blank.data_id, blank)
+            self._own = structs.replace(known, id_file=blank.id_file)
+        self._whole_ids = tuple(whole_input_run(one).id for one in self._all_sinks)
+        self._own_ids = set[str]()
+        if not is_whole:
+            self._own_ids = {*self._current_ids(), *(self._own.sink_ids if self._own else ())}
+        self._unwritten: list[DeclaredSink] = []
+        self._targets = dict(self._own.targets) if self._own else {}
+        self._written: WriterRecord | None = None
+
+    def plan_run(self) -> None:
+        """Raises StateError if a target could get rows twice, and ConnectorError if one is away."""
+        self._find_unwritten()
+        ids, risks = {*self._whole_ids}, list[str]()
+        for record, sinks in self._earlier_writers():
+            found = [] if record.data_id == WHOLE_INPUT else list(self._risks(record, sinks))
+            if found or any(self._facts(one, ()).is_shared for one in sinks):
+                risks += found
+            else:
+                ids.update(record.sink_ids)
+        why = f". Replacing them would {risks[0]}" if risks else ""
+        self.ids = ids
+        for sink in self._unwritten:
+            target = self._facts(sink, {*ids, *self._own_ids})
+            if target.has_own_offsets and target.loses_other_rows:
+                raise _refusal(
+                    sink, f"has the rows of an earlier run, among rows from elsewhere{why}"
+                )
+            if target.may_repeat_rows:
+                raise _refusal(
+                    sink, f"has rows that this app may have written with other data{why}"
+                )
+            if self._is_whole and target.has_other_rows:
+                raise _refusal(sink, f"has rows that no earlier run of this kind has written{why}")
+            if target.has_own_offsets:
+                self.sinks.append(sink)
+        self._note_plan()
+
+    def plan_dev(self, agrees: Callable[[Sequence[str]], bool]) -> list[str]:
+        """Return a warning for each target that will get rows again. Raises ConnectorError.
+
+        `agrees`: gets what replacing the rows would do, if that is more than taking back old results.
+        """
+        self._find_unwritten()
+        ids, risks, sinks = set[str](), list[str](), list[DeclaredSink]()
+        for record, written in self._earlier_writers():
+            if written := [one for one in written if not self._facts(one, ()).is_shared]:
+                ids.update(record.sink_ids)
+                risks += self._risks(record, written)
+                sinks += [one for one in written if one not in sinks]
+        risks += (_lost_rows(one) for one in sinks if self._facts(one, ids).loses_other_rows)
+        risks = list(dict.fromkeys(risks))
+        if not risks or agrees(risks):
+            self.ids, self.sinks, risks = ids, sinks, []
+        self._note_plan()
+        why = f", because replacing them would {'; '.join(risks)}" if risks else ""
+        return [
+            f"{one.info.description} already has rows, and gets those of the same input again{why}."
+            " To have each once, write to a new table or folder"
+            for one in self._unwritten
+            if self._facts(one, {*self.ids, *self._own_ids}).may_repeat_rows
+        ]
+
+    def replace(self) -> list[str]:
+        """Delete the rows while the sinks wait. Return the descriptions of their targets."""
+        cleared = []
+        for one in self.sinks:
+            assert isinstance(one.sink, ClearableSink), one.name
+            if self._facts(one, self.ids).has_own_offsets:  # A recompute may have come first.
+                with outside_errors(one):
+                    one.sink.clear_target(whole_input_run(one), self.ids, may_drop=False)
+                cleared.append(one.info.description)
+            self._targets[one.info.description] = True
+        self.sinks = []
+        self._mark_waiting()
+        return cleared
+
+    def remember(self) -> bool:
+        """Note what the sinks write, for later data. Return whether all their ids are known."""
+        if self._own is None or self.sinks or not self._all_sinks:
+            return not self.sinks
+        own, topology = self._own, self._topology
+        ids = self._whole_ids if self._is_whole else self._current_ids()
+        files = dict(own.files)
+        for one in self._sources:
+            read = files.get(one.info.description, [])
+            if one.info.can_reread and one.positions_topic in self._admin.partition_counts():
+                read = sorted({*read, *own_positions(stored_positions(self._admin, one))})
+            files[one.info.description] = read
+        read_topics = {*topology.source_topics(), *(x.topic.name for x in topology.global_tables)}
+        read_topics |= {one.topic.name for one in self._all_sinks if not one.owns_topic}
+        read_topics -= topology.own_topics() | {x.name for x in self._sources if x.info.can_reread}
+        self._own = structs.replace(
+            own,
+            sink_ids=tuple(sorted({*own.sink_ids, *ids})),
+            targets=dict(self._targets),
+            files=files,
+            has_other_input=bool(read_topics),
+        )
+        if self._own != self._written:
+            self._records.write(self._own)
+            self._written = self._own
+        return len(ids) == len(self._all_sinks)
+
+    def _find_unwritten(self) -> None:
+        clearable = (one for one in self._all_sinks if isinstance(one.sink, ClearableSink))
+        self._unwritten = [
+            x for x in clearable if not self._facts(x, self._own_ids).has_own_offsets
+        ]
+
+    def _earlier_writers(self) -> Iterator[tuple[WriterRecord, list[DeclaredSink]]]:
+        """A sink that is added to old data may not get the old results, so it replaces none."""
+        was_waiting = self._waiting_file is not None and self._waiting_file.exists()
+        has_run = any(one.offset > 0 for one in self._admin.commits(self._topology.app))
+        if self._own is None or (has_run and not was_waiting):
+            return
+        unknown = WriterRecord(WHOLE_INPUT, sink_ids=self._whole_ids)
+        for record in {WHOLE_INPUT: unknown, **self._others}.values():
+            sinks = self._unwritten if record.is_data_gone() else []
+            if sinks := [x for x in sinks if self._facts(x, record.sink_ids).has_own_offsets]:
+                yield record, sinks
+
+    def _risks(self, record: WriterRecord, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
+        """Each completes the sentence "Replacing them would"."""
+        sources = {one.info.description: one.source for one in self._sources}
+        if record.has_other_input or record.files.keys() - sources.keys():
+            yield "lose the rows of input that is not read again"
+        for description, names in record.files.items():
+            source = sources.get(description)
+            found = source.unread({}) if names and isinstance(source, ListedSource) else ()
+            if source is not None and (gone := sorted({*names} - {*found})):
+                yield f"lose the rows of {listed(gone)}, which the source no longer finds"
+        for sink in sinks:
+            target = self._facts(sink, record.sink_ids)
+            if not target.is_local:
+                yield f"delete the rows of {sink.info.description}, which is on another machine"
+            elif not (target.keeps_other_rows or record.targets.get(sink.info.description)):
+                yield _lost_rows(sink)
+
+    def _note_plan(self) -> None:
+        """Only before a sink writes can it be told whether its target has rows from elsewhere."""
+        for one in self._unwritten:
+            self._targets[one.info.description] = not self._facts(one, ()).loses_other_rows
+        self._mark_waiting()
+
+    def _mark_waiting(self) -> None:
+        """Data whose code has failed halfway still has to replace the rows."""
+        if self._waiting_file is not None and self.sinks:
+            self._waiting_file.touch()
+        elif self._waiting_file is not None:
+            self._waiting_file.unlink(missing_ok=True)
+
+    def _current_ids(self) -> list[str]:
+        topics = {one.topic.name for one in self._all_sinks} & self._admin.partition_counts().keys()
+        ids = ids_of(self._admin, topics)
+        sinks = (one for one in self._all_sinks if one.topic.name in ids)
+        return [sink_id(one.app, one.name, ids[one.topic.name]) for one in sinks]
+
+    def _facts(self, sink: DeclaredSink, own_ids: Collection[str]) -> TargetFacts:
+        assert isinstance(sink.sink, ClearableSink), sink.name
+        with outside_errors(sink):
+            return sink.sink.describe_target(run_of(sink, "", ()), own_ids)
+
+
+def _lost_rows(sink: DeclaredSink) -> str:
+    return f"delete the rows of {sink.info.description}, of which some may come from elsewhere"
+
+
+def _refusal(sink: DeclaredSink, reason: str) -> StateError:
+    return StateError(
+        f"sink {sink.name} could write rows twice: {sink.info.description} {reason}",
+        code="TARGET_NOT_EMPTY",
+        hint=_NEW_TARGET,
+    )

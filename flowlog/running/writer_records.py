@@ -1,0 +1,83 @@
+"""What `flowlog dev` and `flowlog run` remember of their sinks, for the time after their data is gone.
+
+A sink's id names a topic, so new data does not know the ids under which earlier data has written. These
+records are in the user's state folder, and are only advice: without one, rows count as those of others.
+"""
+
+from __future__ import annotations
+
+import os
+import uuid
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+KEPT_COUNT: Final = 20
+
+
+class WriterRecord(msgspec.Struct, frozen=True):
+    """What the app has written with one broker's data.
+
+    id_file: in the data folder; it holds `data_id`. "" for a run that keeps nothing.
+    targets: by a sink's description, whether the target had no rows from elsewhere before.
+    files: by a source's description, what it has read.
+    has_other_input: the app reads more than sources that can be read again.
+    """
+
+    data_id: str
+    id_file: str = ""
+    sink_ids: tuple[str, ...] = ()
+    targets: dict[str, bool] = {}
+    files: dict[str, list[str]] = {}
+    has_other_input: bool = True
+
+    def is_data_gone(self) -> bool:
+        try:
+            return not self.id_file or Path(self.id_file).read_text() != self.data_id
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+
+
+class WriterRecords:
+    """Those of one app, started in the current folder."""
+
+    def __init__(self, app: str) -> None:
+        state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+        name = sha256(os.fsencode(Path.cwd() / app)).hexdigest()[:16]
+        self._folder = Path(state, "flowlog/writers", name)
+
+    def read(self) -> dict[str, WriterRecord]:
+        """By the data's id."""
+        found = {}
+        for path in self._paths():
+            with suppress(OSError, msgspec.DecodeError):
+                found[path.stem] = msgspec.json.decode(path.read_bytes(), type=WriterRecord)
+        return found
+
+    def write(self, record: WriterRecord) -> None:
+        """Does nothing if the folder cannot be written."""
+        path = self._folder / f"{record.data_id}.json"
+        with suppress(OSError, UnicodeError):
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            draft = path.with_suffix(".draft")
+            draft.write_bytes(msgspec.json.encode(record))
+            draft.replace(path)
+            for old in self._paths()[:-KEPT_COUNT]:
+                old.unlink()
+
+    def _paths(self) -> list[Path]:
+        with suppress(OSError):
+            return sorted(self._folder.glob("*.json"), key=os.path.getmtime)
+        return []
+
+
+def blank_record(record_dir: Path) -> WriterRecord:
+    """For the data that has this folder. It gives the data an id if it has none."""
+    path = record_dir.absolute() / "data-id"
+    if not (path.exists() and path.read_text()):
+        record_dir.mkdir(parents=True, exist_ok=True)
+        path.write_text(uuid.uuid4().hex)
+    return WriterRecord(path.read_text(), str(path))
