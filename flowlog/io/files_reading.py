@@ -14,7 +14,7 @@ import hashlib
 import os
 import time
 import zlib
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
@@ -39,10 +39,16 @@ MISFIT_ROWS: Final = 10
 """If so many first rows of a file are bad, the file does not fit the type."""
 OPEN_LINE_FACTOR: Final = 5
 """A text file whose last line has no end must settle so many times as long."""
+CHANGING_S: Final = 30.0
+"""The steps stop waiting for a table's file that still changes so long after the source's start."""
 FORGET_MS: Final = 30 * 86_400_000
 DIAGNOSED_FILES: Final = 20
 _POLL_S: Final = 0.5
 _DAMAGE_CODES: Final = "INVALID_RECORD", "LINE_TOO_LONG"
+_LEFT_OUT: Final = (
+    "source %s fills a table, and the steps start without %s: %s. Records that are joined before its"
+    " rows are read will not find them"
+)
 
 Chunks = Generator[Chunk[Any, Any], None, None]
 
@@ -103,6 +109,9 @@ class FolderReader:
         self._cut_off: dict[str, Stamp] = {}
         self._names_by_digest = {one.digest: name for name, one in self._positions.items()}
         self._has_ended = False
+        self._name, self._is_awaited, self._start_s = run.name, run.is_awaited, time.monotonic()
+        self._backlog: set[str] | None = None
+        """The files of the first listing."""
 
     def chunks(self) -> Chunks:
         """Read new and changed files in the order of their names, for ever unless the run `is_once`."""
@@ -126,7 +135,8 @@ class FolderReader:
                         open(path, "rb") as file,
                     ):
                         yield from self._read_checked(file, name, stamp, moved)
-            self._warnings.update(self._content_problems() | problems)
+            self._warnings.update(unreadable := self._content_problems() | problems)
+            ends_backlog = self._is_awaited and self._maybe_end_backlog(found.keys(), unreadable)
             if self._is_once and all(
                 self._is_passed(name, problems, *found[name]) for name in found
             ):
@@ -134,7 +144,8 @@ class FolderReader:
                 return
             has_all = not (self._has_ended or self._is_once or problems) and self._has_read_all()
             self._has_ended |= has_all
-            yield Chunk(positions=self._note_missing(missing), ends_history=has_all)
+            positions = self._note_missing(missing)
+            yield Chunk(positions=positions, ends_history=has_all, ends_backlog=ends_backlog)
             self._wait(_POLL_S)
 
     def diagnose(self) -> Iterator[Diagnosis]:
@@ -179,6 +190,30 @@ class FolderReader:
         stamp = Stamp.of(status)
         is_unreadable = path in problems or self._cut_off.get(name) == stamp
         return is_unreadable or not _is_unread(self._positions.get(name), stamp)
+
+    def _maybe_end_backlog(self, found: Set[str], unreadable: Problems) -> bool:
+        """End it if each of its files is read or given up on, and warn of the latter."""
+        if self._backlog is None:
+            self._backlog = set(found)
+        read = {name for name, one in self._positions.items() if one.is_done}
+        left_out = {path_text(path): reason for path, reason in unreadable.items()}
+        for name in (self._backlog & found) - read - left_out.keys():
+            stamp, since_s = self._seen[name]
+            if stamp is not None and not stamp.size and self._has_settled(name):
+                left_out[name] = "it is empty"
+            elif since_s - self._start_s > CHANGING_S:
+                left_out[name] = "it keeps changing"
+            else:
+                return False
+        if not (read or left_out):
+            if found:  # The files have been renamed or replaced.
+                self._backlog = set(found)
+                return False
+            left_out[path_text(os.path.abspath(self._reading.pattern.text))] = "no file matches"
+        for name, reason in sorted(left_out.items()):
+            log.warning(_LEFT_OUT, self._name, name, reason)
+        self._is_awaited = False
+        return True
 
     def _has_read_all(self) -> bool:
         """Whether a file was read and none is left. It looks again: more may have come meanwhile."""

@@ -144,6 +144,7 @@ class _FileSource:
             checks_values=not callable(key),
             keyed_by=key or "",
             can_reread=True,
+            has_backlog=True,
         )
         self._reading = Reading(
             pattern=pattern,

@@ -51,14 +51,16 @@ class Follower:
         """Read the lines as they come, for ever."""
         with closing(self._tracker) as tracker:
             while True:
+                has_all = False
                 with suppress(FileMovedError):
                     tracker.scan(starts_at_end=self._following.starts_at_end)
-                    yield from self._read_all()
+                    has_all = yield from self._read_all()
                     self._warnings.update(tracker.problems())
-                yield Chunk(positions=tracker.take_changes())
+                yield Chunk(positions=tracker.take_changes(), ends_backlog=has_all)
                 self._wait(_POLL_S)
 
-    def _read_all(self) -> Chunks:
+    def _read_all(self) -> Generator[Chunk[Any, Any], None, bool]:
+        """Return whether no log has to wait for the next scan."""
         positions, files = self._tracker.positions, self._tracker.files
         self._read_to_end = {name: one for name, one in self._read_to_end.items() if name in files}
         rotating: set[str] = set()  # These logs wait for the next scan, to stay in order.
@@ -73,6 +75,7 @@ class Follower:
                         yield from self._read(name, files[name])
                 except FileMovedError:
                     rotating.add(positions[name].log)
+        return not rotating
 
     def _read(self, name: str, file: LogFile) -> Chunks:
         position = self._tracker.positions[name]

@@ -86,6 +86,7 @@ def tail(
     )
     info = SourceInfo(
         is_endless=True,
+        has_backlog=True,
         description=following.pattern.text,
         value=value,
         key=str,

@@ -79,6 +79,8 @@ class SourceInfo:
         The plan warns when this changes.
     has_snapshot: it begins with the rows that exist, and once those are committed it sets the position
         "snapshot". If the app makes a table of it, the steps wait for that.
+    has_backlog: it begins with the rows that exist, but cannot take them again for a resync. If the app
+        makes a table of it, the steps wait at the first start for `Chunk.ends_backlog`.
     on_every_worker: each worker reads it, at least once: it has no positions and no transactions.
         Otherwise one worker does.
     checks_values: its keys and values are known to be of their types. Otherwise the worker checks
@@ -102,6 +104,7 @@ class SourceInfo:
     is_endless: bool = False
     keyed_by: str | Callable[[Any], Any] | None = None
     can_reread: bool = False
+    has_backlog: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +130,8 @@ class Chunk(Generic[K, V]):
     on_commit: called once the chunk is committed, before the next one is asked for unless `has_more`.
     ends_history: all old records have been yielded. For `history=True` in a source that goes on; a
         return, or the end of a snapshot, says the same.
+    ends_backlog: the rows that existed at the start have been yielded, as far as they can be read. For
+        `SourceInfo.has_backlog`; a return, or `ends_history`, says the same.
     """
 
     records: Sequence[V | Rec[K, V] | Rec[K, None]] = ()
@@ -135,6 +140,7 @@ class Chunk(Generic[K, V]):
     has_more: bool = False
     on_commit: Callable[[], None] | None = None
     ends_history: bool = False
+    ends_backlog: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +160,8 @@ class SourceRun:
     report_unreadable: call it with the number of files or other items that the source has to leave
         unread for now. It sets a metric.
     is_once: return at the end of what is there now, as for `flowlog run`.
+    is_awaited: the app's steps wait for `Chunk.ends_backlog`. It stays true, also after a restart, until
+        that is committed.
     """
 
     app: str
@@ -166,6 +174,7 @@ class SourceRun:
     report_held_bytes: Callable[[int], object] = lambda size: None
     report_unreadable: Callable[[int], object] = lambda count: None
     is_once: bool = False
+    is_awaited: bool = False
 
 
 @runtime_checkable

@@ -145,6 +145,10 @@ class Session:
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
         if self._connectors is not None and self.links.guard.role.is_live:
+            if self._snapshots is not None:
+                self._connectors.set_waits(
+                    awaited=self._snapshots.awaited, held=self._snapshots.held
+                )
             self._connectors.follow(self._transport, self.links.app, self.committer.address)
             self._connectors.set_hurry(is_handing_over=bool(self.links.guard.drain_request))
         if self.warm_up is not None:

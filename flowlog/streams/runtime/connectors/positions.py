@@ -1,25 +1,29 @@
 """A source's positions: a compacted topic with one record for each name. A stored format.
 
 The key is the name, the value is JSON, and the header `topic-id` is the id of the source's topic.
-The empty key is for claims.
+The empty key is for claims. The first claim of a source whose backlog is awaited comes with the
+position `BACKLOG_POSITION`, which is deleted when the backlog is committed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final
 from uuid import uuid4
 
 import msgspec
 
-from flowlog.client.bounded import NO_END, read_records
+from flowlog.client.bounded import NO_END, read_records, stable_ranges
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
 from flowlog.streams.connectors.protocols import ConnectorError
-from flowlog.streams.control.creating import create, ids_of
+from flowlog.streams.control.creating import create, ids_of, on_new_topic
+from flowlog.streams.control.resources.connector_runs import RUNTIME_POSITION
 from flowlog.streams.ports import Admin, Output
 from flowlog.streams.topology.connectors import DeclaredSource
 
+BACKLOG_POSITION: Final = RUNTIME_POSITION + "backlog"
 _CLAIM: Final = b""
 _TOPIC_ID: Final = "topic-id"
 _CONFIG: Final = {"cleanup.policy": "compact", "segment.bytes": str(16 << 20)}
@@ -29,6 +33,12 @@ def prepare_positions(admin: Admin, source: DeclaredSource) -> None:
     """Create the topic if it is missing."""
     if source.positions_topic not in admin.partition_counts():
         create(admin, source.positions_topic, 1, _CONFIG)
+
+
+def committed_range(admin: Admin, source: DeclaredSource) -> dict[Partition, OffsetRange]:
+    """The offsets of the topic's only partition that can be read now."""
+    parts = [Partition(source.positions_topic, 0)]
+    return on_new_topic(admin, partial(stable_ranges, admin, parts))
 
 
 class Positions:
@@ -46,6 +56,11 @@ class Positions:
             raise ConnectorError(f"source {self._source.name} has a position without a name")
         for name, position in positions.items():
             self._send(name.encode(), None if position is None else msgspec.json.encode(position))
+
+    def maybe_begin_backlog(self) -> None:
+        """Add `BACKLOG_POSITION` to the transaction, if the source has never had a reader."""
+        if not list(read_records(self._admin, committed_range(self._admin, self._source))):
+            self.send({BACKLOG_POSITION: True})
 
     def claim(self) -> bytes:
         """Add a record to the transaction, to pass to `read_until` after the commit."""

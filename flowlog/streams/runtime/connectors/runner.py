@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import inf
 from typing import Final
 
@@ -28,7 +28,7 @@ from .endpoint import Endpoint
 from .positions import prepare_positions
 from .sinking import run_sink
 from .sourcing import run_source
-from .turn import Seat, Turn
+from .turn import POLL_S, Seat, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
@@ -85,6 +85,15 @@ class Connectors:
         for loop in self._loops:
             (loop.hurry.set if is_handing_over or self._is_flushing else loop.hurry.clear)()
 
+    def set_waits(self, *, awaited: Collection[str], held: Collection[str]) -> None:
+        """Before `follow`: name the sources as in `Snapshots.awaited` and `Snapshots.held`."""
+        for loop in self._loops:
+            if loop.status.kind == "source":
+                loop.is_awaited, loop.is_held = (
+                    loop.status.name in awaited,
+                    loop.status.name in held,
+                )
+
     def end_sources(self) -> None:
         """Before they start: have the sources read only what is there now."""
         for loop in self._loops:
@@ -128,7 +137,7 @@ class _ConnectorLoop:
         info = connector.info if isinstance(connector, DeclaredSource) else None
         self.endpoint = Endpoint(info, connector.topic.name)
         self.hurry = threading.Event()
-        self.is_once = False
+        self.is_once = self.is_awaited = self.is_held = False
         self._connector = connector
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
         self._first_failure = 0.0, -1
@@ -161,6 +170,7 @@ class _ConnectorLoop:
                         seat = Seat(transport.open_input(terms, stop))
                     turn = Turn(transport, admin, seat, stop)
                     turn.hurry, turn.is_once = self.hurry, self.is_once
+                    turn.is_awaited = self.is_awaited
                     yield from self._take_turn(turn)
                 except Exception as error:
                     self._note_error(error, transport.clock.monotonic_s())
@@ -187,6 +197,9 @@ class _ConnectorLoop:
             yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
             yield from run_sink(connector, turn, status)
+        elif self.is_held:
+            status.state, status.error = "running", ""
+            yield from turn.pause(POLL_S)
         else:
             yield from run_source(connector, turn, status, self.endpoint)
 

@@ -32,7 +32,7 @@ from flowlog.streams.topology.connectors import DeclaredSource
 
 from .bad_rows import NOT_THE_ROW, set_aside
 from .endpoint import Endpoint
-from .positions import Positions
+from .positions import BACKLOG_POSITION, Positions
 from .resnapshot import Resnapshot
 from .turn import POLL_S, Turn
 
@@ -90,6 +90,7 @@ class _SourceWriter:
         self._record_count = self._bad_count = 0
         self._callbacks: list[Callable[[], None]] = []
         self._has_open_history = source.is_history
+        self._has_open_backlog = False
 
     def run(self, endpoint: Endpoint) -> Work:
         """Return when the turn is over, or when the source has to start again for a resync."""
@@ -102,7 +103,10 @@ class _SourceWriter:
             yield from self._turn.pause(POLL_S)
 
     def _read_alone(self, endpoint: Endpoint) -> Work:
+        if self._turn.is_awaited and not self._source.info.has_snapshot:
+            self._positions.maybe_begin_backlog()
         positions = self._positions.read_until(self._claim())
+        self._has_open_backlog = positions.pop(BACKLOG_POSITION, False)
         if not positions:
             self._refuse_erased_records()
         positions = self._resync.start(positions)
@@ -149,6 +153,7 @@ class _SourceWriter:
             report_held_bytes=partial(setattr, self._status, "held_bytes"),
             report_unreadable=partial(setattr, self._status, "unreadable"),
             is_once=turn.is_once,
+            is_awaited=self._has_open_backlog,
         )
         types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:
@@ -164,6 +169,8 @@ class _SourceWriter:
                 )
                 if has_snapshot or self._status.records:
                     self._resync.note_written()
+                if chunk.ends_backlog:
+                    self._end_backlog()
                 if chunk.ends_history or (source.info.has_snapshot and has_snapshot):
                     self._end_history()
                 if self._resync.is_running and has_snapshot:
@@ -182,7 +189,13 @@ class _SourceWriter:
             if not turn.is_revoked:
                 self._commit()
 
+    def _end_backlog(self) -> None:
+        if self._has_open_backlog:
+            self._commit_positions({BACKLOG_POSITION: None})
+            self._has_open_backlog = False
+
     def _end_history(self) -> None:
+        self._end_backlog()
         if self._has_open_history:
             self._commit()
             note_history_end(self._turn.admin, self._source.app, self._source.name)

@@ -48,6 +48,8 @@ class Turn:
         """Set while the version hands over, or at the end of a run: a sink then writes its batches at once."""
         self.is_once = False
         """See `SourceRun.is_once`."""
+        self.is_awaited = False
+        """Whether the app makes a table of this source; see `Snapshots`."""
         self._rebalance_count = seat.rebalance_count if seat else 0
 
     @property
