@@ -14,6 +14,7 @@ CODE = re.compile(r"[A-Z][A-Z_]+")
 PASSED_ON = {
     "error.code",
     "reply.code",
+    "finding.code",
     "code_of(error)",
     "error.name.upper()",
     "found.get('code')",

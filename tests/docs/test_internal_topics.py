@@ -11,7 +11,8 @@ from tests.docs.blocks import DOCS, ROOT
 SPELLED_OUT = re.compile(
     r'f"\{(?:(?:\w+\.)*_?app(?:\.name)?|name_and_version\(app\)\[0\])\}((?:[-.]\{[\w.]+\})*[-.][a-z-]*[a-z])"'
 )
-TRANSACTIONAL_IDS = {"shop-upgrade", "shop.copy"}
+NO_TOPICS = {"shop-upgrade", "shop.copy", "shop.json"}
+"""Two transactional ids, and a file of `flowlog dev`."""
 
 
 def pattern(name):
@@ -35,7 +36,7 @@ def names_in_the_code():
 
 def test_the_page_and_the_code_have_the_same_kinds_of_topic():
     page = (DOCS / "operating/internal-topics.md").read_text()
-    in_code = set(map(pattern, names_in_the_code())) - TRANSACTIONAL_IDS
+    in_code = set(map(pattern, names_in_the_code())) - NO_TOPICS
     assert in_code - set(map(pattern, re.findall(r"`([\w.-]+)`", page))) == set()
     first_cells = " ".join(re.findall(r"^\| (`.*?) \|", page, re.MULTILINE))
     assert set(map(pattern, re.findall(r"`(.*?)`", first_cells))) - in_code == set()

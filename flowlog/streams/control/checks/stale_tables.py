@@ -14,7 +14,7 @@ from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.topology.definition import Definition, Staleness, StoreDefinition, compare
 from flowlog.streams.topology.names import changelog_topic, name_and_version
-from flowlog.streams.topology.nodes import FoldNode, StoreNode, source_topics
+from flowlog.streams.topology.nodes import StoreNode, source_topics
 from flowlog.streams.topology.topology import Topology
 
 OTHER_CODE: Final = "it has rows that earlier code computed"
@@ -43,8 +43,7 @@ def still_stale(topology: Topology, inventory: Inventory, now: Definition) -> di
         elif (
             last.stale is None
             and node.name in last.stores
-            and isinstance(node, FoldNode)
-            and node.takes_windows
+            and node.groups_own_hops
             and _progress(topology, inventory, node) != 0
         ):
             found[node.name] = Staleness(COUNTED_HOPS)

@@ -18,7 +18,7 @@ from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.compile import in_order
 from flowlog.streams.topology.connectors import DeclaredSource
-from flowlog.streams.topology.nodes import MapNode, Node
+from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.nodes.sources import source_topics
 from flowlog.streams.topology.topology import Topology
 
@@ -108,7 +108,7 @@ class _Uses:
     def __init__(self, topology: Topology) -> None:
         roots = [one.node for part in topology.sub_topologies for one in part.sources]
         self._topics = {root.topic.name: root.topic for root in roots}
-        joins = [node for node in in_order(roots) if isinstance(node, MapNode) and node.tables_read]
+        joins = [node for node in in_order(roots) if node.tables_read and not node.has_store]
         self._computed_joins = [
             join for join in joins if not all(table.mirrors_topic for table in join.tables_read)
         ]

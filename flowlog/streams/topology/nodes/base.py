@@ -308,6 +308,11 @@ class Node:
         return False
 
     @property
+    def groups_own_hops(self) -> bool:
+        """Whether its records are hopping windows like its own; see `regrouped_windows`."""
+        return False
+
+    @property
     def emits_on_close(self) -> bool:
         """Whether it emits each window once, when the window closes."""
         return False

@@ -85,6 +85,10 @@ class FoldNode(UserStateNode):
     folds = has_user_keys = True
 
     @property
+    def groups_own_hops(self) -> bool:
+        return self.takes_windows
+
+    @property
     def is_count(self) -> bool:
         """Whether it only counts records, and so needs no value."""
         return self.function is None and self.aggregation is None and not self.folds_rows
