@@ -17,6 +17,7 @@ from flowlog.base.text_values import plural
 from flowlog.cli.processes.dev_link import DevLink
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
+from flowlog.running.dev_targets import DevTargets
 from flowlog.streams.control.commands.recompute.recompute import (
     Decision,
     Recompute,
@@ -34,7 +35,6 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .apps import load_app_with_login
-from .dev_targets import DevTargets
 from .progress import progress
 
 if TYPE_CHECKING:
@@ -66,8 +66,10 @@ def prepare_worker(
     if link.role == "follow":
         _warm_up(app, admin)
         link.request("run")
-        return app, DevTargets(link, app, admin)
-    targets = DevTargets(link, app, admin)
+        return app, DevTargets(app, admin, link.record_dir, lambda _: False)
+    targets = DevTargets(
+        app, admin, link.record_dir, lambda text: link.request("ask", text) == "yes"
+    )
     recompute = Recompute(
         admin,
         app.topology(),

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 from flowlog.base.background import in_background
-from flowlog.cli.processes.dev_link import DevLink
 from flowlog.errors import FlowlogError
-from flowlog.running.earlier_rows import EarlierRows
 from flowlog.streams.ports import Admin
+from flowlog.streams.runnable import RunnableApp
+
+from .earlier_rows import EarlierRows
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.worker import Worker
@@ -27,9 +29,11 @@ REMEMBER_S: Final = 10.0
 class DevTargets:
     """It asks at once if it has to, and never keeps the worker from starting."""
 
-    def __init__(self, link: DevLink, app: Any, admin: Admin) -> None:
-        self._link, self._app, self._admin = link, app, admin
-        self.earlier = EarlierRows(admin, app.topology(), link.record_dir)
+    def __init__(
+        self, app: RunnableApp, admin: Admin, record_dir: Path, ask: Callable[[str], bool]
+    ) -> None:
+        self._app, self._admin, self._ask = app, admin, ask
+        self.earlier = EarlierRows(admin, app.topology(), record_dir)
         try:
             self._warnings = self.earlier.plan_dev(self._agrees)
         except FlowlogError as error:  # The worker waits for the target, or says what is wrong.
@@ -38,7 +42,7 @@ class DevTargets:
     def _agrees(self, risks: Sequence[str]) -> bool:
         lines = ["The sinks' targets have the rows of an earlier run. Replacing them would:"]
         lines += [*(f"  - {risk}" for risk in risks), "Replace them? [y/N]"]
-        return self._link.role != "follow" and self._link.request("ask", "\n".join(lines)) == "yes"
+        return self._ask("\n".join(lines))
 
     @contextmanager
     def beside(self, worker: Worker) -> Iterator[None]:
