@@ -11,9 +11,9 @@ import flowlog as fl
 
 bootstrap, name, state_dir, hard = sys.argv[1:]
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, int(hard)))
-app = fl.App(name, partitions=6)
+app = fl.App(name, partitions=20)
 numbers = app.topic(f"{name}-in", value=int)
-for number in range(5):
+for number in range(2):
     numbers.count(name=f"counts-{number}")
 
 @app.stream(numbers)
