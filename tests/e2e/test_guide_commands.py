@@ -29,7 +29,7 @@ def wait_for_the_readmes_table(terminal: Terminal, scan: str) -> None:
 
 @pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("shop.py", "../README")
+    terminal.save("shop.py", "../README", block=1)
     dev, produce, scan = commands("../README", "A live app")
     terminal.start(terminal.with_free_ports(dev), until="worker started")
     terminal.run(produce)
