@@ -158,7 +158,7 @@ class Fetcher:
         return self._poll(timeout_s, partial(self._take_messages, limit))
 
     def poll_once(self, timeout_s: float, *, limit: int) -> Fetched[Any]:
-        """Like `poll`, with what the leaders have now. It leaves no request for later records."""
+        """Like `poll`, with what the leaders have now. It asks for more only on a backlog."""
         fetching, deadline_s = self._fetching, time.monotonic() + timeout_s
         is_woken = self.brokers.pump(0)
         fetching.receive()

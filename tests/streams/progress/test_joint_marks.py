@@ -1,6 +1,7 @@
 """Readers of joint marks never get ahead of the writers, and catch up with them."""
 
 import random
+from functools import partial
 
 import pytest
 
@@ -21,6 +22,9 @@ class Readers:
         self.understated = set()
         self.row_count = 0
 
+    def _note_understated(self, number, topic):
+        self.understated.add(number)
+
     def commit(self, marks):
         joint = JointMarks()
         self.last |= marks
@@ -28,7 +32,7 @@ class Readers:
         for number, (state, time_ms, processed_ms) in marks.items():
             row = None, pack_mark(number, time_ms, state), processed_ms, None, None
             self.single.note(Message("t", 0, 0, row))
-            note = lambda topic, number=number: self.understated.add(number)  # noqa: E731
+            note = partial(self._note_understated, number)
             joint.add("t", state, Report(processed_ms, time_ms, number, note))
         for _, row in joint.rows():
             self.row_count += 1
